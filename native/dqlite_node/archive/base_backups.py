@@ -18,10 +18,10 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.generation import EMPTY, Generation
 from dqlite_node.archive.objects import SECURED, BaseBackup, Contents, Position
-from dqlite_node.archive.restore_points import now
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import Mark
 from dqlite_node.data.base.database_file import sums_of
+from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
 from dqlite_node.data.checkpoint.page_check import STRETCH
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS

@@ -12,8 +12,9 @@ from typing import IO, NamedTuple
 from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, Transaction
-from dqlite_node.archive.restore_points import Stamp, ambiguous, now
+from dqlite_node.archive.restore_points import Stamp, ambiguous
 from dqlite_node.archive.streaming_checksum import ChecksumSink
+from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import SKEW, Ambiguous, Timeline
 from dqlite_node.data.log.packed_segment import Landmark
 from dqlite_node.errors import ArchiveError

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive.checked_builder import CheckedBuilder
-from dqlite_node.archive.database_builder import Builder, Period, Reached, Survey
+from dqlite_node.archive.database_builder import Builder, Period, Reached
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base.checkpoint_record import Mark
@@ -276,12 +276,8 @@ class MemberHistory:
         """Return the member's cluster, and how far its log goes."""
         return Source(tuple(self._ids()), last_tick(self._files).at)
 
-    def survey(self, limit: int) -> Survey:
-        """Return its restorable ranges, and at least its `limit` newest landmarks."""
-        return Survey.of(self.periods(limit))
-
     def periods(self, limit: int) -> list[Period]:
-        """Like `survey`, with timestamps instead of times."""
+        """Return the restorable periods, with at least the `limit` newest landmarks."""
         with self._reading():
             return [self._period(limit)]
 

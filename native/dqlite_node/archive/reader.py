@@ -18,7 +18,7 @@ from dqlite_node.archive.branches import (
     describe_fork,
     split_location,
 )
-from dqlite_node.archive.database_builder import Builder, Period, Survey
+from dqlite_node.archive.database_builder import Builder, Period
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import MAIN, BaseBackup, Contents, Previous, segment_name
 from dqlite_node.archive.owner import source_of
@@ -97,12 +97,8 @@ class Archive(Contents):
     def _newest_first(self) -> Iterator[Generation]:
         return (each for each in reversed(Generation.all(self)) if not each.is_superseded)
 
-    def survey(self, limit: int) -> Survey:
-        """Return its restorable ranges, and at least its `limit` newest landmarks."""
-        return Survey.of(self.periods(limit))
-
     def periods(self, limit: int) -> list[Period]:
-        """Like `survey`, with timestamps instead of times. Damage is logged."""
+        """Return the restorable periods, with at least the `limit` newest landmarks; log damage."""
         periods: list[Period] = []
         damage: list[FileDamaged] = []
         for generation in self._newest_first():

@@ -66,11 +66,8 @@ class History(Protocol):
     def is_secured(self) -> bool:
         """Whether its cluster is known to have had a secret or certificates."""
 
-    def survey(self, limit: int) -> Survey:
-        """Return its restorable ranges, and at least its `limit` newest landmarks."""
-
     def periods(self, limit: int) -> list[Period]:
-        """Like `survey`, with timestamps instead of times."""
+        """Return the restorable periods, with at least the `limit` newest landmarks."""
 
     def check(self) -> int:
         """Verify all that any restore needs; return the number of files, or raise ArchiveError."""

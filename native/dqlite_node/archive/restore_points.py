@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import time
-
 from dqlite_dbapi.util.times import show_moment
+from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError
 
@@ -21,11 +20,6 @@ class Stamp(int):
 
     def __str__(self) -> str:
         return f"{PREFIX}{int(self)}"
-
-
-def now() -> int:
-    """Return the time by this machine's clock, in microseconds since 1970."""
-    return round(time.time() * 1e6)
 
 
 def show_stamp(timeline: Timeline, timestamp: int) -> str:

@@ -485,7 +485,7 @@ class Archiving(Situation):
             waited = time.monotonic() - began
             with stage.client() as client:
                 age = client.health().members[0].archive_age
-            return age is not None and age < waited and self._archive(stage).survey(0).spans != []
+            return age is not None and age < waited and self._archive(stage).periods(0) != []
 
         wait_until(has_all, PATIENCE)
         for number in stage.acknowledged:

@@ -9,7 +9,7 @@ import re
 import pytest
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Entry, encode_segment
-from dqlite_node.archive.database_builder import Builder
+from dqlite_node.archive.database_builder import Builder, Survey
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.history import log_scan, undo_pages
@@ -158,14 +158,14 @@ def test_flipped_bits_and_cuts(killed, kind):
     path, chance = sorted(killed.directory.glob(pattern))[place], random.Random(kind)
     name, content = str(path.relative_to(killed.directory)), path.read_bytes()
     used, moments = len(content.rstrip(b"\0")), [*killed.states, NEWEST]
-    listed = member(killed).survey(99)
+    listed = Survey.of(member(killed).periods(99))
     flips = [flipped(content, chance.randrange(used), chance.randrange(8)) for _ in range(5)]
     cuts = [content[:at] for at in sorted({0, 8, used // 2, used // PAGE * PAGE, used - 1})]
     for damaged in (*flips, *cuts):
         path.write_bytes(damaged)
         assert_right_or_named(killed, name, [moments[0], chance.choice(moments[1:-1]), NEWEST])
         history = member(killed)
-        found = outcome(history.survey, 99)
+        found = outcome(lambda each: Survey.of(each.periods(99)), history)
         errors = [found] if isinstance(found, ArchiveError) else history.damage
         assert found == listed or any(name in each.message for each in errors)
 

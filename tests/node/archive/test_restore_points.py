@@ -21,7 +21,7 @@ from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
-from dqlite_node.archive.restore_points import now
+from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment

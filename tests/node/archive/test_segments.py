@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from dqlite_dbapi.wire.log import PAGE, Kind
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Builder
+from dqlite_node.archive.database_builder import Builder, Survey
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.history_reader import TOO_OLD
 from dqlite_node.archive.objects import Start
@@ -140,9 +140,9 @@ def test_a_large_transaction_is_one_landmark(log, folder, make_writer):
     log.close()
     make_writer()._write()
     expected = [(log.stamp, "app", 0, Kind.LARGE)]
-    assert survey(str(folder)).landmarks == member(log).survey(9).landmarks == expected
+    assert survey(str(folder)).landmarks == Survey.of(member(log).periods(9)).landmarks == expected
     follow(base_of(log), log)
-    assert member(log).survey(9).landmarks == expected
+    assert Survey.of(member(log).periods(9)).landmarks == expected
     assert "| large transaction |" in CliRunner().invoke(history_command, [str(folder)]).output
 
 

@@ -71,7 +71,7 @@ ChangedFiles = Mapping[str, tuple[int, FileChange]]
 
 
 def now() -> int:
-    """Return the time in the unit of the log's timestamps."""
+    """Return this machine's time in the unit of the log's timestamps: microseconds since 1970."""
     return round(time.time() * 1e6)
 
 
