@@ -37,7 +37,7 @@ def test_each_flipped_bit_and_each_truncation_is_noticed():
 
 def test_earlier_releases_read_it():
     values = json.loads(MARK.to_json())
-    assert Mark(**{**values, "databases": tuple(values["databases"])}) == MARK
+    assert {**values, "databases": tuple(values["databases"])} == MARK.to_dict()
 
 
 def test_the_checkpoint_record_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
