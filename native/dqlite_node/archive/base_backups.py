@@ -117,7 +117,7 @@ class BaseBackups:
     def await_base(self, keep_alive: Callable[[], None]) -> bool:
         """Like `finish`, wait for the first backup, but keep running; False if it is missing."""
         self._active_at = time.monotonic()
-        while (position := self._position()) and libdqlite.leads() and not self.has_base(position):
+        while (pos := self._position()) and libdqlite.leads() and not self.has_base(pos):
             if self.trouble or time.monotonic() > self._active_at + STALL_TIMEOUT:
                 return False
             keep_alive()
@@ -281,7 +281,7 @@ class BaseBackups:
             )
             raise Abandoned
         until = time.monotonic() + RETRY_TIMEOUT
-        while (new := self._position()) is None and libdqlite.leads() and time.monotonic() < until:
+        while not (new := self._position()) and libdqlite.leads() and time.monotonic() < until:
             time.sleep(INTERVAL)
         may_go_on = self._may_write() and not self._may_be_wrong()
         if new is None or new.key != position.key or not may_go_on:

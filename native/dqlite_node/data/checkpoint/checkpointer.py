@@ -168,7 +168,8 @@ class BaseKeeper:
 
         It occupies the cache's spill file, and members without chunk support must start after it.
         """
-        saved, settled, now = self.base.mark.index, libdqlite.settled(), time.monotonic()
+        saved, settled = self.base.mark.index, libdqlite.settled()
+        now = time.monotonic()
         libdqlite.note_base(saved)
         # The base also has to see the entry at which a transaction was abandoned.
         ends = (libdqlite.last_part(), self.base.next_needed)
