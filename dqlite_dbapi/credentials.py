@@ -107,7 +107,7 @@ class Credentials:
         self._password = source if isinstance(source, str) else ""
         self._fresh_until = 0.0
         self._last_result: list[str] = []
-        self._is_prefetched = False  # whether a password from `in_advance` waits for its login
+        self._is_prefetched = False  # whether a password from `prefetching` waits for its login
         if self._function is None:
             self.password()
         else:
@@ -124,20 +124,20 @@ class Credentials:
         return self._may_be_open and secrets is not None and secrets.current()[0] == OPEN
 
     @property
-    def due(self) -> Callable[[], object] | None:
-        """The program's function, if it has to be called now; pass its result to `take`."""
+    def due_callback(self) -> Callable[[], object] | None:
+        """The program's function, if it has to be called now; pass its result to `store`."""
         if self._is_prefetched:
             self._is_prefetched, self._fresh_until = False, time.monotonic() + _PASSWORD_TTL
         return self._function if time.monotonic() >= self._fresh_until else None
 
     @contextmanager
-    def in_advance(self) -> Iterator[None]:
+    def prefetching(self) -> Iterator[None]:
         """Keep a password that is fetched in the block for the next login, however late that is."""
         self._is_prefetched, before = False, self._fresh_until
         yield
         self._is_prefetched = self._fresh_until != before
 
-    def take(self, password: object) -> None:
+    def store(self, password: object) -> None:
         """Keep what the program's function has returned; `InterfaceError` if it is invalid."""
         if not isinstance(password, str) or not password:
             what = "an empty string" if password == "" else type(password).__name__

@@ -135,7 +135,7 @@ class MemberHold:
         A private member restarts with the address that another process specifies.
         """
         member = _members.get(self.key)
-        return member is not None and bool(member.address) and member.address not in store.given
+        return member is not None and bool(member.address) and member.address not in store.initial
 
     def explain(self, error: NoLeader) -> None:
         """Add the member's problem to `error` as a hint, or raise the error that stopped it."""
@@ -166,7 +166,7 @@ def hold_for(options: Options) -> MemberHold | None:
     return None if options.dir is None else MemberHold(options)
 
 
-def leave_unused(directory: str | os.PathLike[str]) -> None:
+def detach_unused(directory: str | os.PathLike[str]) -> None:
     """Detach from a directory's member, unless a connection, pool or engine still holds it."""
     path = os.path.abspath(directory)
     with _lock:

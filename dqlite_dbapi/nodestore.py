@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
-from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.protocol.identity import are_disjoint
 from dqlite_dbapi.protocol.seen_changes import SeenChanges
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
@@ -40,7 +40,7 @@ class MemoryNodeStore:
 
     def __init__(self, addresses: tuple[str, ...], known: Sequence[ListedMember] = ()) -> None:
         """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
-        self.given = addresses  #: with the option `dir`, that member's address is the first
+        self.initial = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _voters_first(known)
         #: The addresses that the program has named: without any others, those of its file.
         self.seeds = addresses or self._learned
@@ -55,7 +55,7 @@ class MemoryNodeStore:
     def candidates(self) -> tuple[str, ...]:
         """The addresses in the order to try: the last leader first, slow members last."""
         leader = (self._leader,) if self._leader else ()
-        addresses = dict.fromkeys((*leader, *self.given, *self._learned))
+        addresses = dict.fromkeys((*leader, *self.initial, *self._learned))
         return tuple(sorted(addresses, key=self._slow.__contains__))
 
     def learn(self, session: Session) -> None:
@@ -69,14 +69,14 @@ class MemoryNodeStore:
             self._set_members(session.members)
 
     def _set_members(self, members: tuple[ListedMember, ...]) -> None:
-        if self.seen_changes and are_strangers(self.members, members):
+        if self.seen_changes and are_disjoint(self.members, members):
             for seen in list(self.seen_changes.values()):
                 seen.reset()
         self.members = members
 
     def _log_cluster_change(self, session: Session) -> None:
         """Log once if clients switch to another cluster, whose data may differ."""
-        if are_strangers(self.members, session.members) and session.members != self._logged:
+        if are_disjoint(self.members, session.members) and session.members != self._logged:
             self._logged = session.members
             before = sorted(member.address for member in self.members)
             is_rebuilt = before == sorted(member.address for member in session.members)
@@ -89,7 +89,7 @@ class MemoryNodeStore:
 
     def expect(self, members: Sequence[ListedMember]) -> None:
         """Prefer the cluster with these members to another one at the same addresses."""
-        if members and (not self.members or are_strangers(self.members, members)):
+        if members and (not self.members or are_disjoint(self.members, members)):
             self._leader = ""
             self._set_members(tuple(members))
 

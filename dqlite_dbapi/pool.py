@@ -135,12 +135,12 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         self._init_worker()
         super().__init__(target, database, settings)
         self._state.closed = not open
-        if open and tasks.BEGINS_AT_ONCE:
+        if open and tasks.STARTS_EAGERLY:
             self._start_member()
             self._wake_worker()
 
     def _init_worker(self) -> None:
-        self._home = tasks.Home()
+        self._home = tasks.Affinity()
         self._lock = tasks.new_lock()
         self._wake_up = tasks.Signal()
         self._worker: tasks.Worker | None = None
@@ -148,7 +148,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     @staticmethod
     def check_connection(connection: Connection[Any]) -> None:
         """Run a SELECT 1: a cheap function for the option `check`."""
-        with connection.executor.reading_alone():
+        with connection.executor.autocommit_reads():
             (connection.execute("SELECT 1", consistency="leader")).fetchone()
 
     # -- checkout and checkin
@@ -161,18 +161,18 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         return Lease(self, timeout)
 
     @without_parameters
-    def __call__(self, *, _lent: list[Connection[R]] | None = None) -> Iterator[Connection[R]]:
+    def __call__(self, *, _in_use: list[Connection[R]] | None = None) -> Iterator[Connection[R]]:
         """Yield a connection as a generator, which FastAPI's `Depends(pool)` needs.
 
         It commits at its end, as `connection()` does. FastAPI also commits when the handler has
         returned, before it sends the response.
         """
-        in_use = [] if _lent is None else _lent
+        in_use = [] if _in_use is None else _in_use
         with Lease(self, None) as connection:
             in_use.append(connection)
             try:
                 yield connection
-                if _lent is None:
+                if _in_use is None:
                     warn_of_late_commit(connection.executor.transaction)
             finally:
                 # With scope="function" this generator ends first, and another request may follow.
@@ -314,7 +314,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         self._reinit_if_stale()
         if self._hold is not None:
             self._hold.is_active = True
-        if tasks.BEGINS_AT_ONCE and not wait:
+        if tasks.STARTS_EAGERLY and not wait:
             self._start_member()
         with self._lock:
             self._state.open()
@@ -441,7 +441,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         for connection in closing:
             connection.close()
         if opening:
-            tasks.run_together(self._open_one, self._name, opening)
+            tasks.run_concurrently(self._open_one, self._name, opening)
         return 0
 
     def _open_one(self) -> None:

@@ -11,23 +11,23 @@ from dqlite_dbapi.core.rows import Parameters, RowBuffer
 from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.network.sync_io import SyncIO
-from dqlite_dbapi.network.sync_tasks import close_if_forgotten
+from dqlite_dbapi.network.sync_tasks import close_on_gc
 from dqlite_dbapi.options import Options
-from dqlite_dbapi.protocol.replica_reads import CopySession, Wish
+from dqlite_dbapi.protocol.replica_reads import Freshness, ReplicaSession
 from dqlite_dbapi.sql import Statement, bind
 from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.types import PARSE_DECLTYPES, Adapters
 
 
-class CopyReader:
+class ReplicaReader:
     """Runs SELECTs on replicas of one database. Not safe for concurrent use."""
 
     def __init__(self, options: Options, address: str = "") -> None:
         """`address`: the only member to ask, if it is not the nearest."""
         self._io = SyncIO(options)
-        self._session = CopySession(store_of(options), options.database, monotonic, address)
+        self._session = ReplicaSession(store_of(options), options.database, monotonic, address)
         self._is_typed = bool(options.detect_types & PARSE_DECLTYPES)
-        close_if_forgotten(self)
+        close_on_gc(self)
 
     @property
     def address(self) -> str:
@@ -35,7 +35,7 @@ class CopyReader:
         return self._session.address
 
     def read(
-        self, statement: Statement, values: Sequence[object], freshness: Wish, deadline: float
+        self, statement: Statement, values: Sequence[object], freshness: Freshness, deadline: float
     ) -> RowBuffer | None:
         """Return the rows of a SELECT; None if it has to run at the leader.
 
@@ -56,7 +56,7 @@ class CopyReader:
         """Like `read`, for a program without a connection; `staleness` and `timeout` in seconds."""
         statement = lookup(sql)
         values = Adapters().adapt_all(bind(statement, parameters))
-        return self.read(statement, values, Wish(staleness), monotonic() + timeout)
+        return self.read(statement, values, Freshness(staleness), monotonic() + timeout)
 
     def cancel(self) -> None:
         """Cancel the running read, which raises `Interrupted`."""

@@ -102,7 +102,7 @@ def note_second_connection(
     if run.thread != get_ident():
         return None
     with suppress(ProgrammingError):  # the statement itself is going to raise it
-        if not run.second_connections.admit(sql, locks or Kind.READ in driver.executor.implied):
+        if not run.second_connections.admit(sql, locks or Kind.READ in driver.executor.begin_on):
             return run
     if was_open and not run.driver.in_transaction:
         outcome = run_steps(getattr(driver, "driver_connection", driver), _reload_schema())

@@ -68,7 +68,7 @@ def roll_back(driver: Any, rollback: Callable[[], None]) -> None:
     sql, serial = _last_ddl.pop(driver, ("", 0))
     warns = sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback()
     # The text of a statement does not tell whether its table is temporary.
-    version = _schema_version(driver) if warns and driver.executor.has_own_schema else None
+    version = _schema_version(driver) if warns and driver.executor.has_temp_schema else None
     rollback()
     if warns and (version is None or version != _schema_version(driver)):
         get_logger(_LOGGER).warning(

@@ -186,7 +186,7 @@ class Attempt:
         for other in candidates:
             if _is_same_database(driver, other.driver):
                 # PRAGMAs such as `foreign_keys` must hold for what the bind writes.
-                has_same_pragmas = driver.executor.kept == other.driver.executor.kept
+                has_same_pragmas = driver.executor.pragmas == other.driver.executor.pragmas
                 if has_same_pragmas and _same_schema_map(bind, other):
                     return other
                 participant.is_read_only = True

@@ -43,7 +43,7 @@ class SqliteCompat(DqliteDialectBase):
         options["timeout"] = max(self._url_timeout or Options.timeout, 2 * float(busy_timeout))
         options.setdefault("busy_timeout", busy_timeout)
         connection = super().connect(*arguments, **options)
-        connection.executor.is_timeout_given = self._url_timeout is not None
+        connection.executor.is_timeout_set = self._url_timeout is not None
         return connection
 
     def do_rollback(self, dbapi_connection: Any) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from dqlite_dbapi.embedded_member import leave_unused
+from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_node import LocalCluster
 from tests.support import ports
 from tests.support.certificates import Certificates
@@ -180,7 +180,7 @@ def data_dir(tmp_path: Path) -> Iterator[Path]:
     yield (path := tmp_path / "data")
     gc.collect()
     for folder in (path, *path.glob("*")):
-        leave_unused(folder)
+        detach_unused(folder)
 
 
 @pytest.fixture

@@ -136,12 +136,12 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         self._init_worker()
         super().__init__(target, database, settings)
         self._state.closed = not open
-        if open and tasks.BEGINS_AT_ONCE:
+        if open and tasks.STARTS_EAGERLY:
             self._start_member()
             self._wake_worker()
 
     def _init_worker(self) -> None:
-        self._home = tasks.Home()
+        self._home = tasks.Affinity()
         self._lock = tasks.new_lock()
         self._wake_up = tasks.Signal()
         self._worker: tasks.Worker | None = None
@@ -149,7 +149,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     @staticmethod
     async def check_connection(connection: AsyncConnection[Any]) -> None:
         """Run a SELECT 1: a cheap function for the option `check`."""
-        with connection.executor.reading_alone():
+        with connection.executor.autocommit_reads():
             await (await connection.execute("SELECT 1", consistency="leader")).fetchone()
 
     # -- checkout and checkin
@@ -163,19 +163,19 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
     @without_parameters
     async def __call__(
-        self, *, _lent: list[AsyncConnection[R]] | None = None
+        self, *, _in_use: list[AsyncConnection[R]] | None = None
     ) -> AsyncIterator[AsyncConnection[R]]:
         """Yield a connection as a generator, which FastAPI's `Depends(pool)` needs.
 
         It commits at its end, as `connection()` does. FastAPI also commits when the handler has
         returned, before it sends the response.
         """
-        in_use = [] if _lent is None else _lent
+        in_use = [] if _in_use is None else _in_use
         async with AsyncLease(self, None) as connection:
             in_use.append(connection)
             try:
                 yield connection
-                if _lent is None:
+                if _in_use is None:
                     warn_of_late_commit(connection.executor.transaction)
             finally:
                 # With scope="function" this generator ends first, and another request may follow.
@@ -321,7 +321,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         self._reinit_if_stale()
         if self._hold is not None:
             self._hold.is_active = True
-        if tasks.BEGINS_AT_ONCE and not wait:
+        if tasks.STARTS_EAGERLY and not wait:
             self._start_member()
         with self._lock:
             self._state.open()
@@ -448,7 +448,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         for connection in closing:
             connection.terminate()
         if opening:
-            await tasks.run_together(self._open_one, self._name, opening)
+            await tasks.run_concurrently(self._open_one, self._name, opening)
         return 0
 
     async def _open_one(self) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from dqlite_dbapi.backup.log_files import Damaged, read_mark, read_piece
+from dqlite_dbapi.backup.log_files import Damaged, read_checkpoint, read_segment_at
 from dqlite_dbapi.errors import (
     DAMAGED_PAGE,
     Error,
@@ -25,7 +25,7 @@ from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire.log import (
     PAGE,
-    Assembly,
+    ChunkTracker,
     Entry,
     Segments,
     Transaction,
@@ -34,7 +34,7 @@ from dqlite_dbapi.wire.log import (
 
 _EOF = 1 << 62  #: an offset beyond the end of any file
 _POLL_INTERVAL = 0.05  #: seconds for an entry to be written to the member's disk
-_MAX_PAUSES = 200  #: for one entry, after which it counts as lost
+_MAX_POLLS = 200  #: for one entry, after which it counts as lost
 _MAX_LOG = 128 << 20  #: bytes of the log that the file may lack; with more, a DUMP is cheaper
 _MAX_DUMP = (32 << 30) - PAGE  #: bytes of a database that fit into the answer to a DUMP
 _CACHE_QUERY = "SELECT dqlite_cache()"  #: members that lack it build that answer in memory
@@ -76,7 +76,7 @@ class FileDownload:
         self._size = 0  # of the database, in bytes
         self._is_removed = False  # by the last transaction that was written over it
         self._oldest: int | None = None  # the oldest checkpoint among the bytes received
-        self._lease = membership.new_loan()
+        self._lease = membership.new_lease()
 
     def reset_unless_from(self, address: str) -> None:
         """Start over if the last attempt used another member, which may be ahead of this one."""
@@ -91,13 +91,13 @@ class FileDownload:
         """Copy the rest; False if a DUMP is needed instead, as for users without file access."""
         self._session, self._address = session, session.address
         try:
-            yield from membership.begin_loan(session, self._lease)
+            yield from membership.begin_lease(session, self._lease)
         except (NotSupportedError, PermissionDenied):
             return False
         try:
             is_copied = yield from self._copy(session)
         except Damaged as error:
-            yield from membership.end_loan(session, self._lease)
+            yield from membership.end_lease(session, self._lease)
             raise OperationalError(
                 f"the member's file {error}",
                 code=DAMAGED_PAGE,
@@ -107,13 +107,13 @@ class FileDownload:
             ) from None
         except Error as error:
             if session.state is SessionState.READY and not error.is_disconnect:  # else it resumes
-                yield from membership.end_loan(session, self._lease)
+                yield from membership.end_lease(session, self._lease)
             raise
-        yield from membership.end_loan(session, self._lease)
+        yield from membership.end_lease(session, self._lease)
         return is_copied
 
     def _copy(self, session: Session) -> Flow[bool]:
-        checkpoint = yield from read_mark(self)
+        checkpoint = yield from read_checkpoint(self)
         files = yield from membership.files(session)
         databases, index = checkpoint.get("databases", []), int(checkpoint.get("index", 0))
         closed = Segments.of(files).closed
@@ -154,7 +154,7 @@ class FileDownload:
     def _can_stream_dump(self) -> Flow[bool]:
         """Whether the member can stream a consistent DUMP of the database."""
         try:
-            yield from membership.read_recent(self._session, _CACHE_QUERY)
+            yield from membership.read_value(self._session, _CACHE_QUERY)
         except NotSupportedError:
             return False
         return (yield from membership.size(self._session, self._database)) <= _MAX_DUMP
@@ -177,13 +177,13 @@ class FileDownload:
 
     def _apply(self, next_index: int, last: int) -> Flow[None]:
         """Replay the transactions that commit in the entries from `next_index` to `last`."""
-        assembly = Assembly()
+        assembly = ChunkTracker()
         while next_index <= last:
             for entry in (yield from self._entries(next_index, last)):
                 next_index = entry.index + 1
                 completed = assembly.read(entry)
                 if completed is not None and completed.last.database == self._database:
-                    yield from self._patch_chunks(completed.parts)
+                    yield from self._patch_chunks(completed.chunks)
                     self._patch(completed.last)
 
     def _patch_chunks(self, chunks: Sequence[int]) -> Flow[None]:
@@ -196,8 +196,8 @@ class FileDownload:
 
     def _entries(self, first: int, last: int) -> Flow[list[Entry]]:
         """Return at least one entry, from `first` up to `last` or the end of its segment."""
-        for _ in range(_MAX_PAUSES):
-            segment = yield from read_piece(self, first)
+        for _ in range(_MAX_POLLS):
+            segment = yield from read_segment_at(self, first)
             if segment is None:
                 raise _LogCompacted
             wanted: list[Entry] = []

@@ -24,13 +24,13 @@ def _checksum(rest: bytes) -> bytes:
 _PREFIX_SIZE = len(_checksum(b""))
 
 
-def encode_mark(values: Mapping[str, Any]) -> bytes:
+def encode_checkpoint(values: Mapping[str, Any]) -> bytes:
     """Return the content of the file."""
     rest = json.dumps(values).encode()[1:]
     return _checksum(rest) + rest
 
 
-def decode_mark(content: bytes) -> dict[str, Any]:
+def decode_checkpoint(content: bytes) -> dict[str, Any]:
     """Return the values in the file; ValueError if it is damaged."""
     if content[:_PREFIX_SIZE] == _checksum(content[_PREFIX_SIZE:]):
         content = b"{" + content[_PREFIX_SIZE:]

@@ -19,7 +19,7 @@ from dqlite_dbapi.errors import (
     from_failure,
 )
 from dqlite_dbapi.protocol import membership, profile
-from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
+from dqlite_dbapi.protocol.effects import Flow, Limit, SideFlow, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_at
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
 from dqlite_dbapi.protocol.login import is_refusal
@@ -167,7 +167,7 @@ class Fetch:
         while True:
             try:
                 leader = yield from search.find(self.deadline, self.left)
-                entries = yield Aside(self._sources(self.left).read_index(leader.address))
+                entries = yield SideFlow(self._sources(self.left).read_index(leader.address))
                 return leader, entries or 0, "" if entries else _NO_READ_INDEX
             except Error as error:
                 if not error.is_retryable:
@@ -192,7 +192,7 @@ class Fetch:
 
     def _copy(self, session: Session, warning: str) -> Flow[Origin]:
         asked, is_large, warnings = self.clock(), False, [warning]
-        session.patience = self.timeout
+        session.timeout = self.timeout
         yield Limit(self.timeout)
         is_leader = yield from membership.is_leader(session)
         with suppress(NotSupportedError):  # another program hosts it

@@ -11,19 +11,19 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
 from typing import Any, NamedTuple, Protocol
 
-from dqlite_dbapi.backup.checkpoint_file import decode_mark
+from dqlite_dbapi.backup.checkpoint_file import decode_checkpoint
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import MARK
+from dqlite_dbapi.protocol.membership import CHECKPOINT
 from dqlite_dbapi.wire import log
 from dqlite_dbapi.wire.log import VERSION_SIZE, Entry, Segment, Segments
 
 
 class Damaged(ValueError):
-    """A member's file cannot be used: `file` is its name, and `how` says what is wrong."""
+    """A member's file cannot be used: `file` is its name, and `reason` says what is wrong."""
 
-    def __init__(self, file: str, how: str) -> None:
-        super().__init__(f"{file} is damaged: {how}")
-        self.file, self.how = file, how
+    def __init__(self, file: str, reason: str) -> None:
+        super().__init__(f"{file} is damaged: {reason}")
+        self.file, self.reason = file, reason
 
 
 class LogFiles(Protocol):
@@ -36,15 +36,15 @@ class LogFiles(Protocol):
         """Return at least `size` bytes from `start` on, or all; none if there is no such file."""
 
 
-class Place(NamedTuple):
+class BatchPosition(NamedTuple):
     """The offset of a batch in its segment, and the index of its first entry."""
 
     offset: int
     entry: int
 
 
-class Piece(NamedTuple):
-    """A segment from `place` on; `content` begins VERSION_SIZE bytes before that.
+class SegmentData(NamedTuple):
+    """A segment from `position` on; `content` begins VERSION_SIZE bytes before that.
 
     `first`: the segment's first entry. `last`: its last one, None if it is open.
     """
@@ -52,18 +52,20 @@ class Piece(NamedTuple):
     name: str
     first: int
     last: int | None
-    place: Place
+    position: BatchPosition
     content: bytes
 
-    def batches(self, checksum: log.Checksum = log.checksum) -> Iterator[tuple[Place, list[Entry]]]:
+    def batches(
+        self, checksum: log.Checksum = log.checksum
+    ) -> Iterator[tuple[BatchPosition, list[Entry]]]:
         """Yield the intact batches, each with the position after it.
 
         Then raises `Damaged` if a closed segment lacks entries. The end of an open one may be a
         write that is under way, so only a caller that knows the log's last index can judge it.
         """
-        position, start = self.place, self.place.offset - VERSION_SIZE
+        position, start = self.position, self.position.offset - VERSION_SIZE
         for end, entries in log.read_batches(self.content, position.entry, checksum):
-            position = Place(start + end, entries[-1].index + 1)
+            position = BatchPosition(start + end, entries[-1].index + 1)
             yield position, entries
         if self.last not in (None, position.entry - 1):
             raise self.damaged(position.entry - 1)
@@ -73,42 +75,42 @@ class Piece(NamedTuple):
         for _, entries in self.batches(checksum):
             yield from entries
 
-    def end(self, checksum: log.Checksum = log.checksum) -> Place:
+    def end(self, checksum: log.Checksum = log.checksum) -> BatchPosition:
         """Return the position after the last intact batch."""
-        return max((position for position, _ in self.batches(checksum)), default=self.place)
+        return max((position for position, _ in self.batches(checksum)), default=self.position)
 
     def damaged(self, last: int) -> Damaged:
         """Return the error for a segment whose intact entries end too early, with `last`."""
         return Damaged(self.name, f"it has no intact entry after {last}")
 
 
-def read_mark(files: LogFiles) -> Flow[dict[str, Any]]:
+def read_checkpoint(files: LogFiles) -> Flow[dict[str, Any]]:
     """Return the checkpoint record, empty if there is no base yet; or raise `Damaged`."""
-    content = yield from files.read(MARK, 0, None)
+    content = yield from files.read(CHECKPOINT, 0, None)
     if not content:
-        if not {MARK, "base/0"}.intersection((yield from files.names())):
+        if not {CHECKPOINT, "base/0"}.intersection((yield from files.names())):
             return {}
         # A member writes its first record before its first database, perhaps just now.
-        content = yield from files.read(MARK, 0, None)
+        content = yield from files.read(CHECKPOINT, 0, None)
     try:
-        return decode_mark(content)
+        return decode_checkpoint(content)
     except ValueError as error:
-        raise Damaged(MARK, str(error) if content else "it is missing or empty") from None
+        raise Damaged(CHECKPOINT, str(error) if content else "it is missing or empty") from None
 
 
-def from_its_start(_name: str, first: int) -> Place:
+def first_batch(_name: str, first: int) -> BatchPosition:
     """Return the position of a segment's first batch."""
-    return Place(VERSION_SIZE, first)
+    return BatchPosition(VERSION_SIZE, first)
 
 
-def read_piece(
+def read_segment_at(
     files: LogFiles,
     entry: int,
     *,
     find: Callable[[Iterable[str]], Segments] = Segments.of,
-    begin: Callable[[str, int], Place] = from_its_start,
+    begin: Callable[[str, int], BatchPosition] = first_batch,
     checksum: log.Checksum = log.checksum,
-) -> Flow[Piece | None]:
+) -> Flow[SegmentData | None]:
     """Read the segment that has `entry`, or will have it; None if it was compacted away.
 
     Only its committed entries are final. `find` chooses the segments among the names.
@@ -117,7 +119,7 @@ def read_piece(
     if the checkpoint record is needed and damaged.
     """
 
-    def read(name: str, first: int, last: int | None) -> Flow[Piece]:
+    def read(name: str, first: int, last: int | None) -> Flow[SegmentData]:
         position = begin(name, first)
         start = position.offset - VERSION_SIZE
         content = more = yield from files.read(name, start, None)
@@ -125,10 +127,10 @@ def read_piece(
         while last is None and more and log.batches_end(content, checksum) >= len(content):
             more = yield from files.read(name, start + len(content), None)
             content += more
-        return Piece(name, first, last, position, content)
+        return SegmentData(name, first, last, position, content)
 
-    def read_open(names: list[str], first: int) -> Flow[Piece]:
-        segment = Piece("", first, None, Place(VERSION_SIZE, first), b"")
+    def read_open(names: list[str], first: int) -> Flow[SegmentData]:
+        segment = SegmentData("", first, None, BatchPosition(VERSION_SIZE, first), b"")
         for name, next_name in zip_longest(names, names[1:]):
             # In this order: a segment is full once the next one has something, but may stay open.
             head = (yield from files.read(next_name, 0, VERSION_SIZE)) if next_name else b""
@@ -136,7 +138,7 @@ def read_piece(
             if not head[:VERSION_SIZE].strip(b"\0"):
                 break
             size, count = log.intact(segment.content, checksum)
-            first = segment.place.entry + count
+            first = segment.position.entry + count
             if first > entry or segment.content[size:].strip(b"\0"):
                 break
         return segment
@@ -157,4 +159,4 @@ def read_piece(
 
 def _last_closed(files: LogFiles, closed: list[Segment]) -> Flow[int]:
     """Return the last entry before the open segments."""
-    return closed[-1].last if closed else int((yield from read_mark(files)).get("index", 0))
+    return closed[-1].last if closed else int((yield from read_checkpoint(files)).get("index", 0))

@@ -218,7 +218,7 @@ def reading(what: str) -> Iterator[None]:
 
 
 @contextmanager
-def beside(target: Path) -> Iterator[FileSink]:
+def staging_sink(target: Path) -> Iterator[FileSink]:
     """A sink in a temporary folder next to `target`: on the same file system, for the rename.
 
     For a symbolic link, its target is replaced. A device or a pipe is refused, since
@@ -395,7 +395,7 @@ def open_copy(path: Path, *, is_temporary: bool = False) -> sqlite3.Connection:
     return connection
 
 
-class Copying(NamedTuple):
+class CopyJob(NamedTuple):
     """The arguments of a copy: options of the cluster, name of the database, and the member.
 
     `address` None: a member that has everything. `timeout`: seconds to find one, and for which no

@@ -17,14 +17,14 @@ from dqlite_dbapi.errors import (
     Timeout,
 )
 from dqlite_dbapi.protocol import membership, profile
-from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
+from dqlite_dbapi.protocol.effects import Flow, Open, Race, SideFlow, Sleep
 from dqlite_dbapi.protocol.fan_out import FanOut
-from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_strangers, greet, greet_member
-from dqlite_dbapi.protocol.leader.search import WIDTH
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet, greet_member
+from dqlite_dbapi.protocol.leader.search import RACE_WIDTH
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.profile import CopyState, Profile, Trust, trust
 from dqlite_dbapi.protocol.session import Session
-from dqlite_dbapi.util.times import show_moment
+from dqlite_dbapi.util.times import format_time
 from dqlite_dbapi.wire.constants import Request, Role
 from dqlite_dbapi.wire.requests import encode
 
@@ -87,8 +87,8 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
         state, now = (yield from membership.inspect(session)), time.time()
         text += f"; it ends with entry {state.entries}"
         if state.age is not None:
-            text += f", is complete until {show_moment(now - state.age)}"
-            text += f", and was made at {show_moment(now)}"
+            text += f", is complete until {format_time(now - state.age)}"
+            text += f", and was made at {format_time(now)}"
     return text
 
 
@@ -132,7 +132,7 @@ class Sources:
             for member in leader.members
             if member.role != Role.SPARE and member.address != leader.leader
         )
-        winner = (yield Race(attempts, WIDTH)) if attempts else None
+        winner = (yield Race(attempts, RACE_WIDTH)) if attempts else None
         return winner.value if winner else None
 
     def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
@@ -159,7 +159,7 @@ class Sources:
             return (yield from lag_warning(session, "the member knows no leader"))
         try:
             if not (yield from membership.is_leader(session)):
-                yield from self.catch_up(session, (yield Aside(leader_index())))
+                yield from self.catch_up(session, (yield SideFlow(leader_index())))
         except NotSupportedError:  # another program hosts one of them
             pass
         except Error as error:
@@ -190,14 +190,14 @@ class Sources:
         known = dict.fromkeys(self.view.candidates(), self.view.members)
 
         def ask(session: Session) -> Flow[tuple[int, Profile]]:
-            if are_strangers(known[session.address], session.members):
+            if are_disjoint(known[session.address], session.members):
                 raise NotLeader(OTHER_CLUSTER, address=session.address)
             entries = 0
             with suppress(NotSupportedError):  # another program hosts it
                 entries = (yield from membership.inspect(session)).entries
             return entries, (yield from profile.read(session))
 
-        connect = partial(greet, clock=self.clock, patience=self.timeout)
+        connect = partial(greet, clock=self.clock, timeout=self.timeout)
         while new := [each for each in known if each not in errors and each not in ranks]:
             members = FanOut(new, connect, membership.leader, self.clock)
             answers = yield from members.run(members.ask(ask, lambda _: False))

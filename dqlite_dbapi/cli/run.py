@@ -21,8 +21,8 @@ from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.drop_in.links import (
     VARIABLE,
+    declared_links,
     read_link,
-    told_links,
     with_absolute_dir,
     write_link,
 )
@@ -91,7 +91,7 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
     instead. The same holds for all Python processes that it starts. Link files with --link, or
     with `dqlite-py link`.
     """
-    mapping = told_links()
+    mapping = declared_links()
     for file, url in map(_split_link, links):
         _ensure_link(file, url)
         mapping[str(file)] = url

@@ -31,7 +31,7 @@ from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol import receipts
 from dqlite_dbapi.protocol.backoff import delays, draw
 from dqlite_dbapi.protocol.effects import Check, Flow, Limit, Sleep, timed_out
-from dqlite_dbapi.protocol.leader.search import FIRST_ATTEMPT
+from dqlite_dbapi.protocol.leader.search import FIRST_TIMEOUT
 from dqlite_dbapi.protocol.receipts import Exchange, Outcome, Status
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import Kind, Statement
@@ -135,7 +135,7 @@ class OutcomeTracker(LeaderSession):
     @property
     def _has_session_state(self) -> bool:
         """Whether the session has state that a reconnect would lose."""
-        return bool(self.locks) or self.has_own_schema
+        return bool(self.locks) or self.has_temp_schema
 
     # -- while the member is silent
 
@@ -143,9 +143,7 @@ class OutcomeTracker(LeaderSession):
     def _is_long(self) -> bool:
         """Whether the statement that was sent has no time limit while it runs."""
         statement = self._sent
-        return (
-            not (statement is None or self.is_timeout_given) and statement.kind in self.long_kinds
-        )
+        return not (statement is None or self.is_timeout_set) and statement.kind in self.long_kinds
 
     def check_progress(self, is_overdue: bool) -> Flow[float] | None:
         """Return a flow, to run on another socket, that gives the seconds to keep waiting.
@@ -215,7 +213,7 @@ class OutcomeTracker(LeaderSession):
             return False
         deadline = min(now + min(self._timeout, MAX_SEARCH_TIME), self.hard_deadline)
         if self.transaction.deadline is not None:
-            deadline = min(deadline, max(self.transaction.deadline, now + FIRST_ATTEMPT))
+            deadline = min(deadline, max(self.transaction.deadline, now + FIRST_TIMEOUT))
         try:
             leader = yield from self._open_session(min(deadline, now + _REASON_TIMEOUT))
             # No request has had this number, so the answer is about the session alone.

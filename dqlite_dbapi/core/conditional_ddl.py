@@ -32,14 +32,14 @@ def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
         statement.kind is Kind.SCHEMA
         and statement.verb.upper().startswith(("CREATE", "DROP"))
         and _EXISTS.search(statement.encoded) is not None
-        and not (leader.has_own_schema or is_temporary(statement))
+        and not (leader.has_temp_schema or is_temporary(statement))
         and not is_read_only(leader)
     )
 
 
 def is_read_only(leader: LeaderSession) -> bool:
     """Whether PRAGMA query_only is on, so that the connection cannot take the write lock."""
-    return "query_only" in leader.kept and _IS_OFF.search(leader.kept["query_only"]) is None
+    return "query_only" in leader.pragmas and _IS_OFF.search(leader.pragmas["query_only"]) is None
 
 
 def schema_version(session: Session) -> Flow[object]:

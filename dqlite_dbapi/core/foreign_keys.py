@@ -40,7 +40,7 @@ def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[N
             address=session.address,
             hint=EARLY_BEGIN_HINT,
         )
-    leader.kept[pragma.name], leader.are_keys_on = statement.request, pragma.is_on
+    leader.pragmas[pragma.name], leader.are_keys_on = statement.request, pragma.is_on
 
 
 def are_left_off(leader: LeaderSession) -> bool:
@@ -75,7 +75,7 @@ def warn_of_new_keys(leader: LeaderSession, texts: Iterable[str]) -> None:
 
 
 def _needs_warning(leader: LeaderSession) -> bool:
-    has_chosen = "foreign_keys" in leader.kept
+    has_chosen = "foreign_keys" in leader.pragmas
     return leader.options.has_sqlite_scheme and not has_chosen and _database(leader) not in _warned
 
 

@@ -12,7 +12,7 @@ from dqlite_dbapi.core.transaction import BEGIN_BY_MODE
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.protocol.backoff import StatementRetries
 from dqlite_dbapi.protocol.effects import Flow, Sleep, timed_out
-from dqlite_dbapi.protocol.replica_reads import Wish
+from dqlite_dbapi.protocol.replica_reads import Freshness
 from dqlite_dbapi.sql.statement import Statement, lookup
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode_sql
@@ -35,13 +35,13 @@ _CHECK_SCHEMA = encode_sql(
 
 def required_freshness(
     executor: Executor, statement: Statement, consistency: str, staleness: float
-) -> Flow[Wish | None]:
+) -> Flow[Freshness | None]:
     """Return how fresh a replica must be for this read; None if it must run at the leader.
 
     `session` reads must see this connection's writes, so the leader is asked for its log index once
     after a write. All reads must see the changes that `wait_for_change` has reported.
     """
-    if executor.has_own_schema or executor.function_stubs or "case_sensitive_like" in executor.kept:
+    if executor.has_temp_schema or executor.stubs or "case_sensitive_like" in executor.pragmas:
         return None  # only the leader knows this connection's temporary tables and the like
     if statement.uses_zone or (statement.pragma and statement.pragma.name == "data_version"):
         return None  # likewise its time zone, and which commits it has seen
@@ -52,7 +52,7 @@ def required_freshness(
     seen = executor.store.seen_changes.get(executor.options.database)
     seen_index = 0 if seen is None else seen.index
     if consistency == "stale":
-        return Wish(staleness, seen_index)
+        return Freshness(staleness, seen_index)
     if executor.transaction.is_open:
         return None
     key = (executor.transaction.serial, executor.transaction.writes, executor.session.address)
@@ -62,7 +62,7 @@ def required_freshness(
         reply = yield from executor.execute(_READ_INDEX, (), implicit=False)
         executor.write_index = reply.take(1)[0][0] if isinstance(reply, RowBuffer) else 0
         executor.write_index_key = key
-    return Wish(staleness, max(executor.write_index, seen_index))
+    return Freshness(staleness, max(executor.write_index, seen_index))
 
 
 def read_linearizably(

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dqlite_dbapi.core.rows import RowBuffer
 from dqlite_dbapi.core.transaction import Transaction
 from dqlite_dbapi.errors import ConnectionLost, DataError, Error, Interrupted
-from dqlite_dbapi.protocol.effects import Aside, Flow
+from dqlite_dbapi.protocol.effects import Flow, SideFlow
 from dqlite_dbapi.protocol.membership import end_statement
 from dqlite_dbapi.protocol.session import Session
 
@@ -77,10 +77,10 @@ class ResultStream:
         """True while executemany has rows that are not sent yet."""
         return self._flush is not None
 
-    def read_part(self, result: RowBuffer) -> Flow[None]:
+    def read_chunk(self, result: RowBuffer) -> Flow[None]:
         """Receive the next chunk of `result` and append its rows."""
         try:
-            chunk = yield from self.session.next_part()
+            chunk = yield from self.session.next_chunk()
         except Error as error:
             result.more = False
             self.end()
@@ -98,7 +98,7 @@ class ResultStream:
     def read_rest(self, result: RowBuffer) -> Flow[None]:
         """Receive all chunks of `result` that are still to come."""
         while result.more:
-            yield from self.read_part(result)
+            yield from self.read_chunk(result)
 
     def drain(self, *, rolls_back: bool = False, reason: Error | None = None) -> Flow[None]:
         """Free the session for the next statement.
@@ -117,7 +117,7 @@ class ResultStream:
         chunks = 0
         try:
             while result.more and not (rolls_back and chunks == _DROP_AFTER):
-                yield from self.read_part(result)
+                yield from self.read_chunk(result)
                 chunks += 1
         except Error as error:
             # The cursor raises it when it gets there; the next statement is not to blame.
@@ -142,9 +142,9 @@ class ResultStream:
         self.end()
         session = self.session
         keeps_session = self._transaction.is_open and not rolls_back
-        if session.is_unfinished and session.heeds_interrupt:
+        if session.is_unfinished and session.has_interrupt:
             # A write is undone if its rows do not arrive.
-            seconds = _CANCEL_TIMEOUT if is_read else session.patience
+            seconds = _CANCEL_TIMEOUT if is_read else session.timeout
             try:
                 yield from session.interrupt(math.inf if keeps_session else seconds)
             except Error as error:
@@ -153,10 +153,10 @@ class ResultStream:
             return
         # Members of older releases cancel a statement only on request from another connection.
         can_cancel = bool(session.number) and is_read
-        yield from self._skip(_CANCEL_AFTER if can_cancel else _DROP_AFTER, session.patience)
+        yield from self._skip(_CANCEL_AFTER if can_cancel else _DROP_AFTER, session.timeout)
         if session.is_unfinished and can_cancel:
             with suppress(Error):
-                yield Aside(end_statement(session, time.monotonic, _CANCEL_TIMEOUT))
+                yield SideFlow(end_statement(session, time.monotonic, _CANCEL_TIMEOUT))
                 # What the member had sent before is still to come.
                 yield from self._skip(math.inf, _CANCEL_TIMEOUT)
         if keeps_session:
@@ -171,7 +171,7 @@ class ResultStream:
         while session.is_unfinished and chunks < limit and time.monotonic() <= deadline:
             chunks += 1
             try:
-                yield from session.next_part()
+                yield from session.next_chunk()
             except DataError:  # a chunk that cannot be decoded has still been consumed
                 continue
             except Error as error:

@@ -62,7 +62,7 @@ class RequestProgress:
                 self._advanced_at = time.monotonic()
                 return None
         # Large COMMITs run one at a time, so progress of one counts for all that wait behind it.
-        active = tuple((yield from commits.under_way(session)))
+        active = tuple((yield from commits.in_progress(session)))
         commit = next((each for each in active if each.session == number), None)
         if commit is not None and active != self._commits:
             self._commits, self._advanced_at = active, time.monotonic()

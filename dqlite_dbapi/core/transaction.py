@@ -79,7 +79,7 @@ _BEGINS = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.SAVEPOINT})
 _LEGACY_BEGINS = frozenset({Kind.WRITE})
 
 
-def implied_by(
+def kinds_to_begin_on(
     autocommit: bool | int, isolation_level: str | None, *, reads_begin: bool = False
 ) -> frozenset[Kind]:
     """Return the kinds of statements before which a transaction is begun.

@@ -66,7 +66,7 @@ def find_database(name: Any, uri: bool = False) -> str | None:
 
 def _follow(file: Path) -> str | None:
     """Return the URL that a file stands for; log what a program has done to a link."""
-    declared = told_links()
+    declared = declared_links()
     # Match the name that was passed to `run`, or another name of the same file.
     names = os.path.abspath(file), os.path.realpath(file)
     resolved = {os.path.realpath(name): url for name, url in declared.items()}
@@ -119,7 +119,7 @@ def backup_path(file: Path) -> Path:
     return file.parent / f".{file.name}.dqlite"
 
 
-def told_links() -> dict[str, str]:
+def declared_links() -> dict[str, str]:
     """Return the links of `dqlite-py run --link`: URLs by absolute path."""
     return dict(json.loads(os.environ.get(VARIABLE) or "{}"))
 

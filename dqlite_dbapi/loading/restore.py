@@ -330,7 +330,7 @@ class Loader:
                 count += 1
             if not reply.more:
                 break
-            yield from self._executor.stream.read_part(reply)
+            yield from self._executor.stream.read_chunk(reply)
         return count
 
     def _source_checksum(self, table: Table) -> Flow[str]:

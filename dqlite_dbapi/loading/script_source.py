@@ -17,12 +17,12 @@ from dqlite_dbapi.sql import (
     Line,
     advice,
     classify,
-    in_parts,
     misleading_name,
     quoted,
     shown,
+    split_insert,
 )
-from dqlite_dbapi.sql.script_lines import pieces
+from dqlite_dbapi.sql.script_lines import scan
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 from dqlite_dbapi.util.escaping import get_logger, shell_words, shortened
 from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
@@ -101,7 +101,7 @@ def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
     refuse_other_kinds(head, name)
     whole_words = io.StringIO(head[: max(head.rfind("\n"), head.rfind(" "), 0)], newline="")
     # Two, since the first column name of a CSV file may be valid SQL: `Release Date;Title`.
-    for count, line in enumerate(islice(pieces(islice(whole_words, _HEAD_LINES), _SETTING), 2)):
+    for count, line in enumerate(islice(scan(islice(whole_words, _HEAD_LINES), _SETTING), 2)):
         error = _syntax_error(line.statement)
         if error and (separator := _separator(head)):
             raise DataError(
@@ -167,7 +167,7 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
         unseen: set[str] = set()
         last = ""
         has_warned = False
-        for count, line in enumerate(pieces(lines, _SETTING)):
+        for count, line in enumerate(scan(lines, _SETTING)):
             last = line.statement
             declared = _DECLARED.match(last)
             if declared is not None:
@@ -250,7 +250,7 @@ def _run_chunked(database: sqlite3.Connection, statement: str, unseen: set[str])
     """Execute a statement; an INSERT of many rows as several, which takes less memory."""
     import sqlite3
 
-    chunks = in_parts(statement)
+    chunks = split_insert(statement)
     first = next(chunks)
     if first is statement:
         _run(database, statement, unseen)

@@ -108,7 +108,7 @@ def _is_in_wal_mode(path: Path) -> bool:
 
 
 @contextmanager
-def opened(
+def open_source(
     source: str | os.PathLike[str] | sqlite3.Connection,
     extensions: Sequence[str | os.PathLike[str]] = (),
 ) -> Iterator[Source]:

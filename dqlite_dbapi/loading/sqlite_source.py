@@ -396,7 +396,7 @@ def _is_like_view(name: str, sql: str) -> bool:
     return is_virtual(sql) and VirtualTable.of(name, sql).is_like_view
 
 
-def proved(source: Source) -> Flow[None]:
+def check_source(source: Source) -> Flow[None]:
     """Check that all of a source can be read, before it overwrites the target.
 
     `DataError` if it is empty; an error of `sqlite3` if it is damaged.

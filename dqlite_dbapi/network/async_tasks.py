@@ -12,7 +12,7 @@ from typing import Any
 from dqlite_dbapi.errors import InterfaceError
 
 #: An object can be made before an event loop runs, so its worker begins with its first use.
-BEGINS_AT_ONCE = False
+STARTS_EAGERLY = False
 Worker = asyncio.Task[None]
 #: Tasks switch only at an `await`, so they need no lock.
 new_lock = nullcontext
@@ -55,7 +55,7 @@ def set_done(waiter: asyncio.Future[None]) -> None:
         waiter.set_result(None)
 
 
-class Home:
+class Affinity:
     """The event loop to which an object belongs."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ def begin(function: Callable[..., Coroutine[Any, Any, None]], name: str, *argume
     return asyncio.get_running_loop().create_task(function(*arguments), name=name)
 
 
-async def run_together(
+async def run_concurrently(
     function: Callable[[], Coroutine[Any, Any, None]], name: str, count: int
 ) -> None:
     """Call a function `count` times concurrently, and wait for all calls."""
@@ -122,7 +122,7 @@ async def end(worker: Worker | None, timeout: float) -> None:
         await asyncio.wait({worker}, timeout=timeout)
 
 
-def close_if_forgotten(owner: Any, unless: Callable[[], bool] = lambda: False) -> None:
+def close_on_gc(owner: Any, unless: Callable[[], bool] = lambda: False) -> None:
     """Close the socket when `owner` is garbage collected; the event loop would keep it open.
 
     The member would then keep an open transaction, and nobody else could write.

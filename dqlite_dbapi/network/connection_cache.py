@@ -18,7 +18,7 @@ from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Effect, Open
-from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
+from dqlite_dbapi.protocol.health import WEIGHT_BITS, JoinState
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.tls import TLS
 
@@ -31,7 +31,7 @@ class _Idle(NamedTuple):
     credentials: object  #: `_credentials` before it was opened
 
 
-class KeptConnections:
+class ConnectionCache:
     """Idle connections by address. Thread safe."""
 
     def __init__(self) -> None:
@@ -79,12 +79,12 @@ def _credentials(tls: TLS | None) -> object:
     return tls.context, tls.credentials and tls.credentials.password()
 
 
-class KeepingIO(SyncIO):
+class CachingIO(SyncIO):
     """A runner that reuses connections from `cache`, and puts them back if they are idle."""
 
     def __init__(
         self,
-        cache: KeptConnections,
+        cache: ConnectionCache,
         options: Options,
         tls: TLS | None,
         is_stopped: Callable[[], bool] = lambda: False,
@@ -106,7 +106,7 @@ class KeepingIO(SyncIO):
                 idle.io.close()
                 continue
             self._adopt(idle.io)
-            self._is_new, self._watch, idle.session.patience = False, None, timeout
+            self._is_new, self._watch, idle.session.timeout = False, None, timeout
             self._set_limit(timeout)
             with suppress(ConnectionLost):
                 self._check()
@@ -136,7 +136,7 @@ class KeepingIO(SyncIO):
 
     def _is_stub_server(self, session: Session) -> bool:
         """Whether a stub server answers: it keeps its connections after the member has started."""
-        return self.run(membership.describe(session)).weight >> WEIGHT_BITS in list(Mark)
+        return self.run(membership.describe(session)).weight >> WEIGHT_BITS in list(JoinState)
 
     def _perform(self, effect: Effect) -> Any:
         if not isinstance(effect, Open) or effect.session is None:
@@ -161,8 +161,8 @@ class KeepingIO(SyncIO):
         return super()._failed(error)
 
     def _new_runner(self, is_stopped: Callable[[], bool] = lambda: False) -> SyncIO:
-        return KeepingIO(self._cache, self._options, self._tls, is_stopped)
+        return CachingIO(self._cache, self._options, self._tls, is_stopped)
 
     def _adopt(self, winner: SyncIO) -> None:
         super()._adopt(winner)
-        self._session = winner._session if isinstance(winner, KeepingIO) else None
+        self._session = winner._session if isinstance(winner, CachingIO) else None

@@ -150,7 +150,7 @@ class Dial:
                 connect_to_file(connecting, file.path)
                 _check_owner(connecting, file.uid)
             else:
-                connecting.connect(target.place)
+                connecting.connect(target.sockaddr)
                 if private := _PRIVATE.fullmatch(self._address):
                     _check_owner(connecting, int(private[1]))
         except OSError as error:

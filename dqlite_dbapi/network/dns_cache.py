@@ -35,7 +35,7 @@ class Target(NamedTuple):
     """What a socket needs to connect to one address of a host."""
 
     family: int
-    place: Any
+    sockaddr: Any
 
 
 @lru_cache(maxsize=1024)
@@ -162,7 +162,7 @@ def resolves_to(address: str, connected: socket.socket) -> bool:
         lookup.waiters.append(is_done.set)
         is_done.wait(0 if lookup.is_done else lookup.began + GRACE - time.monotonic())
     with suppress(OSError):
-        return connected.getpeername()[:2] in [each.place[:2] for each in name.targets()]
+        return connected.getpeername()[:2] in [each.sockaddr[:2] for each in name.targets()]
     return False
 
 

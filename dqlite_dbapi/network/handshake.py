@@ -10,7 +10,7 @@ from dqlite_dbapi.tls import TLS
 
 
 def tunnel_to(address: str, tls: TLS) -> Tunnel:
-    """Return a tunnel for a new connection; call `shake_hands` next."""
+    """Return a tunnel for a new connection; call `handshake` next."""
     try:
         return Tunnel(tls.context, tls.name_for(address))
     except ValueError:
@@ -18,12 +18,12 @@ def tunnel_to(address: str, tls: TLS) -> Tunnel:
         raise OperationalError(reason, address=address) from None
 
 
-def shake_hands(
+def handshake(
     tunnel: Tunnel, address: str, tls: TLS, deadline: float
 ) -> Generator[bytes, bytes, None]:
     """Do the handshake before `deadline` (monotonic); a flow of exchanges outside the tunnel."""
     try:
-        yield from tunnel.shake_hands(deadline)
+        yield from tunnel.handshake(deadline)
         tls.check_version(tunnel.tls)
     except OSError as error:
         raise tls.failure(error, address) from None

@@ -8,7 +8,7 @@ from typing import Any
 
 from dqlite_dbapi.network.sockets import AutoResetEvent
 
-BEGINS_AT_ONCE = True
+STARTS_EAGERLY = True
 Worker = threading.Thread
 Signal = AutoResetEvent
 
@@ -18,7 +18,7 @@ def new_lock() -> threading.RLock:
     return threading.RLock()
 
 
-class Home:
+class Affinity:
     """The kind of threads that a pool was made for: gevent and eventlet replace them."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ def begin(function: Callable[..., None], name: str, *arguments: Any) -> Worker:
     return worker
 
 
-def run_together(function: Callable[[], None], name: str, count: int) -> None:
+def run_concurrently(function: Callable[[], None], name: str, count: int) -> None:
     """Call a function `count` times concurrently, and wait for all calls."""
     others = [begin(function, name) for _ in range(count - 1)]
     function()
@@ -69,7 +69,7 @@ def end(worker: Worker | None, timeout: float) -> None:
         worker.join(timeout)
 
 
-def close_if_forgotten(owner: Any) -> None:
+def close_on_gc(owner: Any) -> None:
     """Do nothing: a socket closes itself when it is garbage collected."""
 
 

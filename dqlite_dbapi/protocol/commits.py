@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.membership import read_value
 from dqlite_dbapi.protocol.session import Session
 
 _COMMITS = "SELECT dqlite_commits()"
@@ -32,10 +32,10 @@ class LargeCommit(NamedTuple):
         return f"{self.sent / _MB:,.1f} of {self.size / _MB:,.1f} MB ({percent} %)"
 
 
-def under_way(session: Session) -> Flow[tuple[LargeCommit, ...]]:
+def in_progress(session: Session) -> Flow[tuple[LargeCommit, ...]]:
     """Return the member's running large COMMITs; none if it is too old to report them."""
     try:
-        listed = json.loads((yield from read_recent(session, _COMMITS)))
+        listed = json.loads((yield from read_value(session, _COMMITS)))
         return tuple(
             LargeCommit(int(number), str(database), int(sent), int(size))
             for number, database, sent, size in listed

@@ -30,15 +30,15 @@ _HAS_CONTENT = encode(
 )
 
 
-def lock(session: Session, database: str, patience: float, *, force: bool) -> Flow[bool]:
+def lock(session: Session, database: str, timeout: float, *, force: bool) -> Flow[bool]:
     """Open a database and take its write lock; return whether it exists.
 
-    `patience`: seconds to wait for other writers. `force`: disconnect its clients first.
+    `timeout`: seconds to wait for other writers. `force`: disconnect its clients first.
     """
     is_ours = yield from _is_ours(session)
     if force and is_ours:
         yield from _disconnect(session, database)
-    opening = encode(Request.OPEN, database, max(1, min(int(patience * 1000), 2**31 - 1)), "")
+    opening = encode(Request.OPEN, database, max(1, min(int(timeout * 1000), 2**31 - 1)), "")
     try:
         yield from session.call(opening, int(Response.DB))
     except OperationalError as error:

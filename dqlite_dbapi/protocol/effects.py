@@ -11,7 +11,7 @@
 - `FetchPassword`: call the program's function for the password of the next `Open`.
 - `Call`: call a function that may block, with asyncio in a thread.
 - `Race`: run flows concurrently, each with a socket of its own; returns a `RaceResult`.
-- `Aside`: run a flow on another socket, and close that; returns what the flow returns.
+- `SideFlow`: run a flow on another socket, and close that; returns what the flow returns.
 - `Watch`: during a long wait for a response, run a flow on another socket now and then.
 
 Failures are raised at the `yield`: `ConnectionLost` for a refused, reset or closed
@@ -31,9 +31,9 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Into:
-    """Receive into `room`: at least one byte, and at most as many as fit."""
+    """Receive into `buffer`: at least one byte, and at most as many as fit."""
 
-    room: memoryview
+    buffer: memoryview
 
 
 @dataclass(frozen=True)
@@ -129,7 +129,7 @@ class RaceResult:
 
 
 @dataclass(frozen=True)
-class Aside:
+class SideFlow:
     """Run `flow` on a socket of its own, while the current one waits."""
 
     flow: Flow[Any]
@@ -154,7 +154,7 @@ class Watch:
 SILENCE = 1.0
 Effect: TypeAlias = (
     bytes | Into | Open | Limit | Check | Sleep | Wait | GetWaiter | FetchPassword | Call | Race
-    | Aside | Watch
+    | SideFlow | Watch
 )  # fmt: skip
 Flow: TypeAlias = Generator[Effect, Any, T]
 

@@ -33,7 +33,7 @@ class _Member(Protocol):
     def address(self) -> str: ...
 
 
-def are_strangers(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
+def are_disjoint(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
     """Whether two member lists belong to different clusters: they have no member in common.
 
     A member keeps its id and its address. Both count, since members that were numbered by hand have
@@ -57,37 +57,37 @@ class TrustedMembers:
 
     def accept(self, address: str, members: Sequence[ListedMember]) -> bool:
         """Return whether to believe an answer that lists `members`; if so, trust these too."""
-        if address not in self._seeds and are_strangers(self._members.copy(), members):
+        if address not in self._seeds and are_disjoint(self._members.copy(), members):
             return False
         self._members.update(members)
         return True
 
 
-def greet(address: str, clock: Callable[[], float], patience: float) -> Flow[Session]:
+def greet(address: str, clock: Callable[[], float], timeout: float) -> Flow[Session]:
     """Connect to one member, leader or not, and ask it for the leader and the members."""
-    session = Session(address, clock, patience)
-    yield Open(address, patience, session)
+    session = Session(address, clock, timeout)
+    yield Open(address, timeout, session)
     yield from session.open(None)
     return session
 
 
 def greet_at(
-    address: str, view: MemberView, clock: Callable[[], float], patience: float
+    address: str, view: MemberView, clock: Callable[[], float], timeout: float
 ) -> Flow[Session]:
     """Connect to `address`; if the seeds' cluster lists it, check that this member answers."""
 
     def attempt(members: Sequence[ListedMember]) -> Flow[Session]:
         if any(each.address == address for each in members):
-            return greet_member(address, members, view.seeds, clock, patience)
-        return greet(address, clock, patience)
+            return greet_member(address, members, view.seeds, clock, timeout)
+        return greet(address, clock, timeout)
 
     def ask(seed: str) -> Flow[Sequence[ListedMember]]:
-        if members := (yield from greet(seed, clock, min(patience, _SEED_TIMEOUT))).members:
+        if members := (yield from greet(seed, clock, min(timeout, _SEED_TIMEOUT))).members:
             return members
         raise OperationalError("it lists no members", address=seed)
 
     if address in view.seeds:
-        return (yield from greet(address, clock, patience))
+        return (yield from greet(address, clock, timeout))
     if known := view.members:
         try:
             return (yield from attempt(known))
@@ -103,7 +103,7 @@ def greet_member(
     members: Sequence[ListedMember],
     seeds: Iterable[str],
     clock: Callable[[], float],
-    patience: float,
+    timeout: float,
 ) -> Flow[Session]:
     """Connect to the member whose own address is `address`: directly, or through a seed.
 
@@ -112,8 +112,8 @@ def greet_member(
     ids = [each.id for each in members if each.address == address]
 
     def attempt(target: str) -> Flow[Session]:
-        session = yield from greet(target, clock, patience)
-        if target == address and not are_strangers(members, session.members):
+        session = yield from greet(target, clock, timeout)
+        if target == address and not are_disjoint(members, session.members):
             return session
         # A new member may have an outdated list, which does not contain it yet.
         number = yield from membership.member_id(session)

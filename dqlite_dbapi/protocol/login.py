@@ -34,7 +34,7 @@ from dqlite_dbapi.wire.responses import decode_failure
 
 MECHANISM = "SCRAM-SHA-256-PLUS"
 ITERATIONS = 4096
-LONGEST = 1024  #: bytes of one message
+MAX_MESSAGE = 1024  #: bytes of one message
 #: With LOGIN_LATER: the member cannot check any password. Older clients would take a code of its
 #: own for a final refusal.
 NO_USERS_YET = "the member has not received its cluster's users yet"
@@ -61,7 +61,7 @@ def _body(data: bytes, expected: int) -> bytes | None:
     if len(data) < WORD:
         return None
     kind, size = decode_header(data)
-    if kind != expected or not len(data) <= WORD + size <= LONGEST:
+    if kind != expected or not len(data) <= WORD + size <= MAX_MESSAGE:
         raise ValueError("the response is not a login message")
     return data[WORD:] if len(data) == WORD + size else None
 
@@ -183,14 +183,14 @@ def load_scram() -> Any:
     import scramp
 
     try:
-        copy = _remembering_copy()
+        copy = _caching_copy()
         _try_login(copy, scramp)
     except Exception:  # a later release of scramp, whose logins then take about 2 ms longer
         return scramp
     return copy
 
 
-def _remembering_copy() -> Any:
+def _caching_copy() -> Any:
     """Load `scramp.core` again, so that other users of scramp keep the module as it is."""
     from importlib.util import find_spec, module_from_spec
 

@@ -121,14 +121,14 @@ _DISCONNECT = "SELECT dqlite_disconnect(?)"
 _ARCHIVE = "SELECT dqlite_archive()"
 PROFILE = "SELECT dqlite_profile()"
 FILES = "SELECT dqlite_files()"
-PART = "SELECT dqlite_part(?, ?)"
-#: The names to read before and after a copy, with the id of a lease as offset: see `begin_loan`.
-LOAN, DONE = "loan", ""
+READ_CHUNK = "SELECT dqlite_part(?, ?)"
+#: The names to read before and after a copy, with the id of a lease as offset: see `begin_lease`.
+LEASE, DONE = "loan", ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
 HOLD = "hold"
 #: Before the name of a file: the reader checks each page itself, so a withheld copy is sent, too.
 REPAIR = "repair/"
-MARK = "base/mark"  #: the only file that is replaced atomically, so it is read whole
+CHECKPOINT = "base/mark"  #: the only file that is replaced atomically, so it is read whole
 _DISK_POLL = 0.005  #: seconds before asking again for data that the member is still reading
 #: Databases whose sizes an older member is asked for at a time. Each keeps it busy for 0.3 ms or
 #: more; what takes 25 ms is refused.
@@ -190,7 +190,7 @@ def profile(session: Session) -> Flow[Any]:
 def usage(session: Session) -> Flow[Usage | None]:
     """`Usage` of the member; None if it is too old to report it."""
     try:
-        return Usage(*json.loads((yield from read_recent(session, _USAGE))))
+        return Usage(*json.loads((yield from read_value(session, _USAGE))))
     except Error:
         return None
 
@@ -200,7 +200,7 @@ def databases(session: Session) -> Flow[dict[str, int]]:
     sizes: dict[str, int] = {}
     last = 0
     try:
-        while batch := json.loads((yield from read_recent(session, _NEXT_SIZES, last))):
+        while batch := json.loads((yield from read_value(session, _NEXT_SIZES, last))):
             sizes.update((name, size) for _, size, name in batch)
             last = batch[-1][0]
     except NotSupportedError:
@@ -257,31 +257,31 @@ def read_file(
 ) -> Flow[int]:
     """Pass a range of one of these files to `write`; return where it ended.
 
-    That is `end` or a little later, or earlier if the file ends there. `MARK` comes whole.
+    That is `end` or a little later, or earlier if the file ends there. `CHECKPOINT` comes whole.
     """
-    if name != MARK:
+    if name != CHECKPOINT:
         return (yield from _read_chunks(session, name, start, end, write))
     if content := (yield from _read_checkpoint(session))[start:]:
         write(content)
     return start + len(content)
 
 
-def new_loan() -> int:
-    """Return a random id for `begin_loan`."""
+def new_lease() -> int:
+    """Return a random id for `begin_lease`."""
     return int.from_bytes(os.urandom(7), "little") + 1
 
 
-def begin_loan(session: Session, lease: int) -> Flow[None]:
+def begin_lease(session: Session, lease: int) -> Flow[None]:
     """Prevent log compaction while the member's files are copied, within size and disk limits.
 
-    That lasts until `end_loan`, or until no file was read for 20 seconds. It may be repeated.
+    That lasts until `end_lease`, or until no file was read for 20 seconds. It may be repeated.
     """
-    yield from _read(session, PART, LOAN, lease)
+    yield from _read(session, READ_CHUNK, LEASE, lease)
 
 
-def end_loan(session: Session, lease: int) -> Flow[None]:
+def end_lease(session: Session, lease: int) -> Flow[None]:
     """Allow log compaction again, unless others hold leases; older members end those too."""
-    yield from _read(session, PART, DONE, lease)
+    yield from _read(session, READ_CHUNK, DONE, lease)
 
 
 def _read_checkpoint(session: Session) -> Flow[bytes]:
@@ -289,12 +289,12 @@ def _read_checkpoint(session: Session) -> Flow[bytes]:
     before = None
     while True:
         chunks: list[bytes] = []
-        size = yield from _read_chunks(session, MARK, 0, 1, chunks.append)
+        size = yield from _read_chunks(session, CHECKPOINT, 0, 1, chunks.append)
         with suppress(ValueError):
             json.loads(b"".join(chunks))
             return chunks[0]
         # It is longer than a chunk, or damaged, or not there.
-        yield from _read_chunks(session, MARK, size, sys.maxsize, chunks.append)
+        yield from _read_chunks(session, CHECKPOINT, size, sys.maxsize, chunks.append)
         if (content := b"".join(chunks)) == before or not content:
             return content
         before = content
@@ -304,7 +304,7 @@ def _read_chunks(
     session: Session, name: str, start: int, end: int, write: Callable[[bytes], object]
 ) -> Flow[int]:
     while start < end:
-        ((chunk,),) = yield from _read(session, PART, name, start)
+        ((chunk,),) = yield from _read(session, READ_CHUNK, name, start)
         if chunk == 0:
             yield Sleep(_DISK_POLL)
             continue
@@ -325,10 +325,10 @@ def disconnect(session: Session, database: str) -> Flow[None]:
     yield from _read(session, _DISCONNECT, database)
 
 
-def end_statement(running: Session, clock: Callable[[], float], patience: float) -> Flow[None]:
+def end_statement(running: Session, clock: Callable[[], float], timeout: float) -> Flow[None]:
     """End the statement of another session. Run this on a socket of its own."""
-    yield Open(running.address, patience)
-    session = Session(running.address, clock, patience)
+    yield Open(running.address, timeout)
+    session = Session(running.address, clock, timeout)
     yield from session.open(None, lists=False)
     yield from cancel(session, running.number)
 
@@ -347,7 +347,7 @@ def _read(
     return chunk.rows
 
 
-def read_recent(session: Session, sql: str, *values: str | int) -> Flow[Any]:
+def read_value(session: Session, sql: str, *values: str | int) -> Flow[Any]:
     """Return the one value of a function that older members lack; `NotSupportedError` there."""
     try:
         ((value,),) = yield from _read(session, sql, *values)
@@ -367,7 +367,7 @@ def read_counters(
     `ProtocolViolation`, which names `what`, for any other answer.
     """
     try:
-        counters = json.loads((yield from read_recent(session, sql)))
+        counters = json.loads((yield from read_value(session, sql)))
         return [int(counters[name]) for name in fields]
     except NotSupportedError:
         return None
@@ -458,7 +458,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
             )
     for tries_left in reversed(range(_MAX_TRANSFERS)):
         try:
-            yield from _change(session, encode_transfer(member_id, session.patience))
+            yield from _change(session, encode_transfer(member_id, session.timeout))
             return
         except OperationalError as error:
             if error.code != _REFUSED or not tries_left:
@@ -482,7 +482,7 @@ def _refuse_last_voter(member: ListedMember, members: Sequence[ListedMember]) ->
 
 def _change(session: Session, request: bytes) -> Flow[None]:
     """Request a membership change; waits while another one is in progress."""
-    pauses = int(session.patience / _PAUSE)
+    pauses = int(session.timeout / _PAUSE)
     while True:
         try:
             yield from session.call(request, _EMPTY)

@@ -155,7 +155,7 @@ def read(session: Session) -> Flow[Profile]:
         reason = "the member sent a profile that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None
     if settings and SQLITE not in settings:  # a member of an earlier release
-        version = yield from _optional(session, membership.read_recent(session, _SQLITE_VERSION))
+        version = yield from _optional(session, membership.read_value(session, _SQLITE_VERSION))
         if version is not None:
             settings[SQLITE] = str(version)
     return replace(greeting, **{**values, "settings": settings})

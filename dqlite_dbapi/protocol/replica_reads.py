@@ -19,11 +19,11 @@ from dqlite_dbapi.errors import (
     NotLeader,
 )
 from dqlite_dbapi.protocol.effects import Flow, Limit, Race, Sleep
-from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_strangers, greet
-from dqlite_dbapi.protocol.leader.search import WIDTH, refusal_among
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet
+from dqlite_dbapi.protocol.leader.search import RACE_WIDTH, refusal_among
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.membership import NOT_FOUND, UNKNOWN_REQUEST, is_leader
-from dqlite_dbapi.protocol.session import RowPart, Session, SessionState
+from dqlite_dbapi.protocol.session import RowChunk, Session, SessionState
 from dqlite_dbapi.sql import Statement
 from dqlite_dbapi.wire.constants import MAX_NARROW_PARAMS, Request
 from dqlite_dbapi.wire.requests import encode_sql
@@ -74,7 +74,7 @@ class NearestMember:
         """
         candidates = [each for each in self._view.candidates() if each not in self.errors]
         greetings = tuple(partial(self._compete, each, deadline) for each in candidates)
-        race = (yield Race(greetings, WIDTH)) if greetings else None
+        race = (yield Race(greetings, RACE_WIDTH)) if greetings else None
         if race is None or race.value is None:
             self.errors.update(zip(candidates, race.errors if race else (), strict=True))
             raise no_member_error(self.errors)
@@ -84,7 +84,7 @@ class NearestMember:
     def _compete(self, address: str, deadline: float) -> Flow[Session]:
         remaining = max(deadline - self._clock(), 0.01)
         session = yield from greet(address, self._clock, min(remaining, _CONNECT_TIMEOUT))
-        if are_strangers(self._view.members, session.members):
+        if are_disjoint(self._view.members, session.members):
             raise NotLeader(OTHER_CLUSTER, address=address)
         if leads := (yield from is_leader(session)):
             self._view.learn(session)
@@ -95,14 +95,14 @@ class NearestMember:
         return session
 
 
-class Wish(NamedTuple):
+class Freshness(NamedTuple):
     """How fresh rows must be: at most `age` seconds old, with `entries` log entries applied."""
 
     age: float
     entries: int = 0
 
 
-class CopySession:
+class ReplicaSession:
     """Keeps a session with the nearest member that lets clients read its copy of one database."""
 
     def __init__(
@@ -128,11 +128,11 @@ class CopySession:
         self,
         statement: Statement,
         values: Sequence[object],
-        freshness: Wish,
+        freshness: Freshness,
         deadline: float,
         *,
         is_typed: bool = False,
-    ) -> Flow[RowPart | None]:
+    ) -> Flow[RowChunk | None]:
         """Run one SELECT; None if it has to run at the leader. Its errors are raised.
 
         `is_typed`: each row ends with the type codes of its values.
@@ -156,8 +156,8 @@ class CopySession:
             is_long = text in self._long
             kind = _LONG_READ if is_long else _READ
             remaining = max(deadline - self._clock(), 0.01)
-            session.patience = remaining if is_long else min(remaining, _READ_TIMEOUT)
-            yield Limit(session.patience)
+            session.timeout = remaining if is_long else min(remaining, _READ_TIMEOUT)
+            yield Limit(session.timeout)
             message = encode_sql(kind, text, values, schema, start=start)
             try:
                 return (yield from session.query(message, is_typed=is_typed))

@@ -32,7 +32,7 @@ MIN_PASSWORD = 16  #: characters; an impostor could guess passwords offline afte
 MAX_DATABASES = 500
 _NAME = re.compile(r"(?!dqlite-)[a-z0-9_.-]{1,63}")
 _POLL_INTERVAL = 0.05  # seconds
-_ANSWER = 2.0  # seconds
+_ANSWER_TIMEOUT = 2.0  # seconds
 _OLDER = "it runs an older release, which lets its clients read and change the users: upgrade it"
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS user (name TEXT PRIMARY KEY, role TEXT NOT NULL,"
@@ -216,13 +216,13 @@ def _select(session: Session, sql: str, *values: Any) -> Flow[list[Any]]:
     chunk = yield from session.query(encode(Request.QUERY_SQL, 0, sql, values))
     rows = list(chunk.rows)
     while chunk.more:
-        chunk = yield from session.next_part()
+        chunk = yield from session.next_chunk()
         rows += chunk.rows
     return rows
 
 
 def _open(session: Session) -> Flow[None]:
-    busy_ms = max(1, min(int(session.patience * 500), 2**31 - 1))
+    busy_ms = max(1, min(int(session.timeout * 500), 2**31 - 1))
     yield from session.call(encode(Request.OPEN, USERS_DATABASE, busy_ms, ""), int(Response.DB))
 
 
@@ -291,7 +291,7 @@ def await_revision(
     has_failed = False
     while True:
         try:
-            session = session or (yield from greet(_ANSWER))
+            session = session or (yield from greet(_ANSWER_TIMEOUT))
             report = yield from profile.read(session)
         except (AuthenticationError, PermissionDenied) as error:
             return "" if is_own else error.message

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import Busy, Error
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.membership import read_value
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import without_values
 
@@ -62,7 +62,7 @@ def holders(session: Session, database: str | None = None) -> Flow[list[WriteLoc
     `NotSupportedError` if another program or an older version hosts the member.
     """
     query = (_ALL,) if database is None else (_OF_ONE, database)
-    return [_lock_of(each) for each in json.loads((yield from read_recent(session, *query)))]
+    return [_lock_of(each) for each in json.loads((yield from read_value(session, *query)))]
 
 
 def _lock_of(holder: dict[str, Any]) -> WriteLock:
@@ -85,7 +85,7 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
     """
     if _CAPABILITY not in session.description:
         return
-    for holder in json.loads((yield from read_recent(session, _OF_ONE, database))):
+    for holder in json.loads((yield from read_value(session, _OF_ONE, database))):
         if holder["session"] != session.number:
             error.hint = _lock_of(holder).describe()
             if reason := holder.get("keeps_lock"):
@@ -98,9 +98,9 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
 
 def terminate(session: Session, number: int) -> Flow[bool]:
     """Close a client's connection, and wait until it has no write lock; whether there was one."""
-    if not (0 <= number < 2**63 and (yield from read_recent(session, _TERMINATE, number))):
+    if not (0 <= number < 2**63 and (yield from read_value(session, _TERMINATE, number))):
         return False
-    for _ in range(int(min(session.patience, 86400) / _PAUSE) + 1):
+    for _ in range(int(min(session.timeout, 86400) / _PAUSE) + 1):
         if all(lock.session != number for lock in (yield from holders(session))):
             return True
         yield Sleep(_PAUSE)
@@ -111,7 +111,7 @@ def terminate(session: Session, number: int) -> Flow[bool]:
     )
 
 
-def lasting(session: Session) -> Flow[tuple[WriteLock, ...]]:
+def long_held(session: Session) -> Flow[tuple[WriteLock, ...]]:
     """Return the locks held for more than 0.1 s; none if the member cannot report them.
 
     Their statements have no values, since status pages and metrics show them to everybody.

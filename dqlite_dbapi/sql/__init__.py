@@ -3,12 +3,12 @@
 from dqlite_dbapi.sql.script import (
     Line,
     advice,
-    in_parts,
-    is_begun,
+    has_statement,
     misleading_name,
     numbered,
     shown,
     split,
+    split_insert,
 )
 from dqlite_dbapi.sql.statement import (
     BEGIN_BRIEFLY,
@@ -34,14 +34,14 @@ __all__ = [
     "advice",
     "bind",
     "classify",
-    "in_parts",
-    "is_begun",
+    "has_statement",
     "misleading_name",
     "numbered",
     "quoted",
     "shown",
     "single_tokens",
     "split",
+    "split_insert",
     "tokens",
     "without_values",
 ]

@@ -66,7 +66,7 @@ def numbered(sql: str, first: int = 1) -> Iterator[Line]:
         yield Line(first, sql[start:end])
 
 
-def is_begun(text: str) -> bool:
+def has_statement(text: str) -> bool:
     """Whether a statement begins in a text: it has more than blanks and comments."""
     match = _BLANKS.match(text)
     return match is None or match.end() < len(text)
@@ -116,7 +116,7 @@ def _described(character: str) -> str:
     return f"{'an' if name[0] in 'ei' else 'a'} {name}, as web pages and word processors write it"
 
 
-def in_parts(statement: str) -> Iterator[str]:
+def split_insert(statement: str) -> Iterator[str]:
     """Yield an INSERT of many rows as several, and any other statement as it is.
 
     SQLite needs some twenty times the size of a statement to compile it.

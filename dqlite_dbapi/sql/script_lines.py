@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from dqlite_dbapi.errors import DataError
-from dqlite_dbapi.sql import Line, is_begun, numbered
+from dqlite_dbapi.sql import Line, has_statement, numbered
 
 #: Text up to a string, a quoted name or a comment that does not end in this line, or a part of
 #: that: with more repetitions, `re` would need much memory for a long line.
@@ -19,7 +19,7 @@ _OPEN = re.compile(r"""['"`\[]|--|/\*""")
 _CLOSERS = {"[": "]", "--": "\n", "/*": "*/"}
 
 
-def pieces(
+def scan(
     lines: Iterable[str], ignored: re.Pattern[str], commands: tuple[str, ...] = ()
 ) -> Iterator[Line]:
     """Yield the statements of a script, and its commands; `DataError` for a NUL character.
@@ -43,7 +43,7 @@ def pieces(
         elif not is_meta:
             pending.append(line)
             code, closer = _code(line, closer)
-            has_words = is_begun(code) or closer not in ("", "\n", "*/")
+            has_words = has_statement(code) or closer not in ("", "\n", "*/")
             has_begun = has_begun or has_words
             may_end = complete_statement(code) or (may_end and not has_words)
         number += line.count("\n")

@@ -32,10 +32,10 @@ def without_parameters(method: F) -> F:
 
 
 class DependencySignature:
-    """A pool's `__signature__`. If the program uses FastAPI, it has the parameter `_lent`."""
+    """A pool's `__signature__`. If the program uses FastAPI, it has the parameter `_in_use`."""
 
     def __init__(self, commit: Callable[[], object]) -> None:
-        """`commit`: a generator function that yields the value for `_lent`, and then commits."""
+        """`commit`: a generator function that yields the value for `_in_use`, and then commits."""
         self._commit = commit
 
     def __get__(self, pool: object, owner: type) -> inspect.Signature | None:
@@ -65,5 +65,5 @@ def _signature(commit: Callable[[], object]) -> inspect.Signature | None:
 
     default = fastapi.Depends(pass_on, use_cache=False)
     return inspect.Signature(
-        [inspect.Parameter("_lent", inspect.Parameter.KEYWORD_ONLY, default=default)]
+        [inspect.Parameter("_in_use", inspect.Parameter.KEYWORD_ONLY, default=default)]
     )

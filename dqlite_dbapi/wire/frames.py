@@ -50,7 +50,7 @@ class LongBlob:
         """True when all bytes have come."""
         return self._received == self.space
 
-    def room(self) -> memoryview:
+    def get_buffer(self) -> memoryview:
         """Memory for the next bytes; not necessarily for all that are missing."""
         with self._memory.getbuffer() as memory:
             if self._received < len(memory):
@@ -60,7 +60,7 @@ class LongBlob:
             with larger.getbuffer() as view:
                 view[: self._received] = memory
         self._memory = larger
-        return self.room()
+        return self.get_buffer()
 
     def filled(self, count: int) -> None:
         """Count bytes that were received into `view()`."""
@@ -202,7 +202,7 @@ class FrameBuffer:
         self._put(received)
 
     def _put(self, chunk: bytes) -> None:
-        with self.room(len(chunk)) as view:
+        with self.get_buffer(len(chunk)) as view:
             view[: len(chunk)] = chunk
         self.filled(len(chunk))
 
@@ -211,11 +211,11 @@ class FrameBuffer:
         """True while a long message is incomplete: receive into `view()` instead of `feed`."""
         return self._long is not None
 
-    def room(self, min_size: int = 0) -> memoryview:
+    def get_buffer(self, min_size: int = 0) -> memoryview:
         """Memory for the next bytes of a long message. Release it, then call `filled`."""
         blob = self._pending
         if blob is not None:
-            return blob.room()
+            return blob.get_buffer()
         body, start = self._spare, self._filled
         size = self._long[2] if self._long is not None else 0
         if len(body) < min(size, start + max(min_size, 1)):

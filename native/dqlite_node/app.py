@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
-from dqlite_dbapi.embedded_member import leave_unused
+from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.compat import AppCompat
@@ -187,7 +187,7 @@ class App(AppCompat):
         with self._lock:
             self._is_closed = True
             _in_use_by_url.discard(self)
-            leave_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
+            detach_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
             self._node.close(handover=seconds > 0, handover_timeout=seconds)
             if not self._has_tried:
                 stop_unused(self.data_dir, seconds)

@@ -30,7 +30,7 @@ from dqlite_node import errors
 #: An environment variable of a member's process and of its children: the member's folder.
 OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
 TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
-PREDECESSOR = 5.0  #: seconds to wait for processes to detach from the old member
+DETACH_TIMEOUT = 5.0  #: seconds to wait for processes to detach from the old member
 SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
 #: What a member hands over before it stops: leadership and role, leadership only, nothing.
 ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
@@ -47,7 +47,7 @@ CHUNK = 65536  #: bytes that are read at a time
 Message = dict[str, Any]
 
 
-class Facts(NamedTuple):
+class MemberInfo(NamedTuple):
     """The id and the addresses that a member reports once it has started."""
 
     node_id: int

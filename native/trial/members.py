@@ -30,14 +30,14 @@ STALL = 1.0  #: seconds; the others elect a new leader meanwhile
 ROWS = 100  #: to be written between two faults
 LARGE = 100_000  #: bytes in each tenth row of the first writer, which are sent in parts
 CACHE = 2**20  #: bytes; so little that pages have to go to the disk
-PATIENCE = 30.0  #: seconds
+TIMEOUT = 30.0  #: seconds
 
 
 def until(is_done: Callable[[], bool], what: str) -> None:
-    """Wait for a condition; AssertionError after `PATIENCE`."""
-    deadline = time.monotonic() + PATIENCE
+    """Wait for a condition; AssertionError after `TIMEOUT`."""
+    deadline = time.monotonic() + TIMEOUT
     while not is_done():
-        assert time.monotonic() < deadline, f"not in {PATIENCE:.0f} s: {what}"
+        assert time.monotonic() < deadline, f"not in {TIMEOUT:.0f} s: {what}"
         time.sleep(0.05)
 
 
@@ -63,7 +63,7 @@ class Trial:
                 self._is_over.set()
         for writer in writers:
             writer.result()
-        self._cluster.heal(PATIENCE)
+        self._cluster.heal(TIMEOUT)
         until(self._is_same_everywhere, "all copies have the same rows")
         return len(self._rows)
 

@@ -44,7 +44,7 @@ class ForeignKeyGuard:
         """Return the schema as the open transaction sees it."""
         if self.schema is None:
             schema = Schema()
-            yield from schema.read(has_temp=self._executor.has_own_schema)
+            yield from schema.read(has_temp=self._executor.has_temp_schema)
             self.schema = schema
         return self.schema
 

@@ -207,10 +207,10 @@ class ReparentingCheck:
     def _execute(self, statements: Iterable[str]) -> Steps[None]:
         """Run DDL for objects that end with the transaction, so no later session misses them."""
         executor = self._executor
-        before = executor.has_own_schema
+        before = executor.has_temp_schema
         for sql in statements:
             yield sql
-            executor.has_own_schema = before
+            executor.has_temp_schema = before
 
 
 def _identities(parent: Parent) -> Steps[list[tuple[str, ...]]]:

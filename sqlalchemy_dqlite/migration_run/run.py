@@ -91,7 +91,7 @@ class Run:
             if self._may_have_work(plan):
                 self._require_no_outer_transaction()
                 self._run(supervisor.begin_write())
-                is_limited = self._raw.executor.is_timeout_given
+                is_limited = self._raw.executor.is_timeout_set
                 supervisor.statement_timeout = None if is_limited else _NO_TIMEOUT
                 steps = partial(self._each_step, plan)
                 internals.set_hooks(context, steps, (self._after_revision, *callbacks))

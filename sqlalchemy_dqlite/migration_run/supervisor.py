@@ -221,7 +221,7 @@ class MigrationSupervisor:
 
     def note_write(self) -> None:
         """Record a write of rows, for which `sqlite3` begins a transaction unless in autocommit."""
-        is_in_transaction = Kind.WRITE in self._executor.implied or self._manual_begin
+        is_in_transaction = Kind.WRITE in self._executor.begin_on or self._manual_begin
         self.uncommitted.has_revision_writes |= is_in_transaction
 
     def _track_sqlite3(self, statement: Statement) -> None:

@@ -150,7 +150,7 @@ def test_new_connections_use_the_last_result_of_a_failing_function():
         Credentials(parse_options("h:1", user=user, password=function))
         for user in ("ann", "ann", "bob")
     )
-    first.take(function())
+    first.store(function())
     assert second.last_good(OSError()) == OLD
     with pytest.raises(InterfaceError, match="has raised OSError"):
         other.last_good(OSError())
@@ -220,7 +220,7 @@ def test_connections_share_a_context(trusted):
 
 
 def test_a_key_is_derived_once(monkeypatch):
-    """If this fails with a new scramp, logins work, but `_remembering_copy` is outdated."""
+    """If this fails with a new scramp, logins work, but `_caching_copy` is outdated."""
     login.load_scram()
     calls, real = [], hashlib.pbkdf2_hmac
     monkeypatch.setattr(hashlib, "pbkdf2_hmac", lambda *given: calls.append(1) or real(*given))

@@ -120,7 +120,7 @@ def test_with_an_authority_the_certificate_counts_too(driver_connect, context, t
 
 
 def test_a_member_that_may_lag_is_asked_again(driver_connect, context, monkeypatch):
-    monkeypatch.setattr(search, "CATCH_UP", 60)
+    monkeypatch.setattr(search, "SYNC_GRACE", 60)
     codes = iter((535, 279))
     answer = lambda _: failure(next(codes, 279), "unknown")  # noqa: E731
     with (

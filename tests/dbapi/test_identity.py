@@ -99,7 +99,7 @@ def test_all_forwarded_ports_lead_to_their_own_cluster(crossed, driver_connect, 
 
 
 def test_a_client_that_has_lost_its_cluster_takes_no_other(crossed, driver_connect, monkeypatch):
-    monkeypatch.setattr(search, "LAST_CHANCE", 0)
+    monkeypatch.setattr(search, "ANSWER_GRACE", 0)
     driver_connect(crossed.ports, **LOGIN).close()
     crossed.routes |= dict.fromkeys(crossed.ports, crossed.nowhere)
     with pytest.raises(NoLeader):

@@ -56,8 +56,8 @@ def patience():
     """A stall of the machine must not end the wait for a member."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dqlite_dbapi.core.cluster._PROPAGATION_TIMEOUT", 60)
-        patch.setattr("dqlite_dbapi.protocol.users._ANSWER", 60)
-        patch.setattr("dqlite_dbapi.protocol.leader.search.SECOND_OPINION", 60)
+        patch.setattr("dqlite_dbapi.protocol.users._ANSWER_TIMEOUT", 60)
+        patch.setattr("dqlite_dbapi.protocol.leader.search.REFUSAL_GRACE", 60)
         yield
 
 
@@ -253,7 +253,7 @@ def test_a_pool_and_a_command_raise_a_wrong_password(secured):
 
 def test_a_server_that_refuses_does_not_outvote_the_members(driver_connect, secured, database):
     def refuse(peer):
-        peer.recv(login.LONGEST)
+        peer.recv(login.MAX_MESSAGE)
         peer.sendall(login.pack("no challenge"))
 
     with FakeServer(refuse, Authority().server("127.0.0.1")) as other:

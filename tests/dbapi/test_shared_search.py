@@ -44,8 +44,8 @@ def pair():
 def options(pair, monkeypatch):
     """Those of `connect`. No attempt times out when the machine stalls, and no lease expires."""
     monkeypatch.setattr(connect_queue, "GRACE", 600)
-    monkeypatch.setattr(search, "FIRST_ATTEMPT", 60)
-    monkeypatch.setattr(search, "RACED_ATTEMPT", 60)
+    monkeypatch.setattr(search, "FIRST_TIMEOUT", 60)
+    monkeypatch.setattr(search, "RACE_TIMEOUT", 60)
     limits = {"connect_timeout": 60, "timeout": 60}
     return {"target": pair.addresses, "user": "web", "password": PASSWORD, **limits}
 
@@ -100,7 +100,7 @@ def test_a_password_function_may_outlast_the_time_limit(options, driver_connect,
     skipped = {"seconds": 0}
     clock = {"monotonic": lambda: time.monotonic() + skipped["seconds"]}
     monkeypatch.setattr(leader_session, "time", SimpleNamespace(**vars(time) | clock))
-    monkeypatch.setattr(leader_session, "FIRST_ATTEMPT", 60)
+    monkeypatch.setattr(leader_session, "FIRST_TIMEOUT", 60)
     searches = record(monkeypatch, search.LeaderSearch, "find")
 
     def prompt():
@@ -189,10 +189,10 @@ def test_logins_that_wait_for_their_own_process_hold_up_no_others(options, way, 
     """Each login pauses after the handshake, as in a busy program, until all have got that far."""
     count, paused = 20, []
     dqlite_dbapi.connect(**options).close()
-    shake_hands, shake_hands_in_loop = SyncIO._shake_hands, AsyncIO._shake_hands
+    handshake, shake_hands_in_loop = SyncIO._handshake, AsyncIO._handshake
 
     def pause(*arguments):
-        paused.append(certificate := shake_hands(*arguments))
+        paused.append(certificate := handshake(*arguments))
         wait_until(lambda: len(paused) >= count)
         return certificate
 
@@ -211,8 +211,8 @@ def test_logins_that_wait_for_their_own_process_hold_up_no_others(options, way, 
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(count))
         await asyncio.gather(*(connect() for _ in range(count)))
 
-    monkeypatch.setattr(SyncIO, "_shake_hands", pause)
-    monkeypatch.setattr(AsyncIO, "_shake_hands", pause_in_loop)
+    monkeypatch.setattr(SyncIO, "_handshake", pause)
+    monkeypatch.setattr(AsyncIO, "_handshake", pause_in_loop)
     asyncio.run(main())
     assert len(paused) >= count
 

@@ -11,7 +11,7 @@ import dqlite_dbapi
 from dqlite_dbapi import NoLeader
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.pool import ConnectionPool
-from dqlite_dbapi.tls import TLS, PairFiles
+from dqlite_dbapi.tls import TLS, PemFiles
 from tests.support.tlsproxy import Authority, TLSProxy
 
 pytestmark = pytest.mark.slow
@@ -81,7 +81,7 @@ def test_who_asks_while_the_files_are_being_read_gets_the_new_ones_too(
     replaced, later, monkeypatch
 ):
     """The threads of a search for the leader all ask at the same moment."""
-    tls = TLS(PairFiles(*replaced.options.values(), None))
+    tls = TLS(PemFiles(*replaced.options.values(), None))
     old, meanwhile = tls.context, []
 
     def load(files):
@@ -90,7 +90,7 @@ def test_who_asks_while_the_files_are_being_read_gets_the_new_ones_too(
         return files.load()
 
     replaced.turn(later)
-    monkeypatch.setattr(PairFiles, "load", load)
+    monkeypatch.setattr(PemFiles, "load", load)
     new = tls.context
     assert meanwhile[0].get_ca_certs() == new.get_ca_certs() != old.get_ca_certs()
 

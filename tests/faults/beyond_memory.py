@@ -26,7 +26,7 @@ from dqlite_node import Node
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.process.memory_budget import BESIDE_CACHE
+from dqlite_node.process.memory_budget import MAX_OVERHEAD
 from tests.support.crashes import crashes
 from tests.support.pools import wait_until
 
@@ -196,7 +196,7 @@ class Trial:
             seconds = time.monotonic() - begun
             print(f"{step.__name__:8} {seconds:7.1f} s   peaks {peaks} MB   {remark}", flush=True)
         for member, peak in zip(self.members, self.peaks, strict=True):
-            most = self.caches[member.address] + BESIDE_CACHE
+            most = self.caches[member.address] + MAX_OVERHEAD
             self.check(peak < most, f"{member.address} took {peak // MB} MB, not {most // MB}")
 
 
@@ -208,7 +208,7 @@ def _digests(directory: Path) -> dict[str, str]:
     found = {}
     for name in ("large", "small"):
         digest = hashlib.sha256()
-        with (base.folder / str(base.mark.places[name])).open("rb") as file:
+        with (base.folder / str(base.checkpoint.file_numbers[name])).open("rb") as file:
             while part := file.read(MB):
                 digest.update(part)
         found[name] = digest.hexdigest()[:16]

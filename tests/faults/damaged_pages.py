@@ -72,7 +72,9 @@ def main(seconds=60.0, seed=1):
             connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, version, b)")
             for key in range(ROWS):
                 connection.execute(WRITE, [key, 0])
-        wait_until(lambda: all(Base(each.data_dir).mark.places for each in cluster.members), 30)
+        wait_until(
+            lambda: all(Base(each.data_dir).checkpoint.file_numbers for each in cluster.members), 30
+        )
         arguments = (cluster.addresses, acknowledged, problems, stop)
         (worker := threading.Thread(target=work, args=arguments, daemon=True)).start()
         until = time.monotonic() + seconds

@@ -88,8 +88,8 @@ def different_files(directories: Sequence[Path], database: str) -> list[str]:
     for base in bases:
         base.repair()
     # A commit may write only page 1, and followers may have stopped before they learned of that.
-    skipped = 0 if len({base.mark.transaction for base in bases}) == 1 else 1
-    first, *others = (base.folder / str(base.mark.places[database]) for base in bases)
+    skipped = 0 if len({base.checkpoint.transaction for base in bases}) == 1 else 1
+    first, *others = (base.folder / str(base.checkpoint.file_numbers[database]) for base in bases)
     return [
         f"{path}{end}"
         for path in others

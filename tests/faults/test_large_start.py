@@ -22,7 +22,7 @@ from dqlite_node import LocalCluster, Node
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.process.memory_budget import BESIDE_CACHE
+from dqlite_node.process.memory_budget import MAX_OVERHEAD
 from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 
@@ -58,11 +58,11 @@ def fill(addresses):
 
 def file_of(member):
     base = Base(member.data_dir)
-    return base.folder / str(base.mark.places.get("app"))
+    return base.folder / str(base.checkpoint.file_numbers.get("app"))
 
 
 def has_followed(member):
-    mark, path = Base(member.data_dir).mark, file_of(member)
+    mark, path = Base(member.data_dir).checkpoint, file_of(member)
     return mark.index == mark.begun and path.exists() and path.stat().st_size > SIZE
 
 
@@ -101,7 +101,7 @@ def test_in_the_middle_of_a_commit(tmp_path, caplog):
             print(f"peaks in MiB: {peaks}; leader {leader}, killed {killed.address}")
             assert all(filecmp.cmp(file_of(first), file_of(it), shallow=False) for it in members)
             assert (tmp_path / "backup").stat().st_size == file_of(first).stat().st_size
-            assert max(peaks.values()) * MIB < OPTIONS["cache_size"] + BESIDE_CACHE
+            assert max(peaks.values()) * MIB < OPTIONS["cache_size"] + MAX_OVERHEAD
         assert client.leader() == leader
     assert f"member {killed.address} has copied" not in caplog.text
 
@@ -128,7 +128,9 @@ def test_a_member_joins_beside_a_writer_that_never_pauses(rows, tmp_path, caplog
         writing = pool.submit(write, cluster.addresses)
         with closing(Node(address, tmp_path / "2", cluster=cluster.addresses, **options)) as new:
             try:
-                wait_until(lambda: "app" in Base(cluster.members[0].data_dir).mark.places, 60)
+                wait_until(
+                    lambda: "app" in Base(cluster.members[0].data_dir).checkpoint.file_numbers, 60
+                )
                 new.start()
                 new.wait_ready(90)
             finally:

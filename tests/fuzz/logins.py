@@ -21,7 +21,9 @@ _MESSAGES = 4
 def _accounts() -> Accounts:
     accounts, salt = Accounts(Secrets(OLD), "h:1"), bytes(16)
     keys = derive(_LOGINS[0][1], salt).hex()
-    accounts.take(UserTable(1, "", [("shop", "client", "[]", salt.hex(), ITERATIONS, keys, None)]))
+    accounts.set_users(
+        UserTable(1, "", [("shop", "client", "[]", salt.hex(), ITERATIONS, keys, None)])
+    )
     return accounts
 
 

@@ -13,7 +13,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options, check_database, parse, parse_address
 from dqlite_dbapi.protocol import membership as admin
-from dqlite_dbapi.protocol.effects import Aside, Flow, Into, Limit, Open, Race, RaceResult
+from dqlite_dbapi.protocol.effects import Flow, Into, Limit, Open, Race, RaceResult, SideFlow
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import pyrows, rows
 from dqlite_dbapi.wire.constants import Request
@@ -114,7 +114,7 @@ def _everything(session: Session) -> Flow[int]:
     part = yield from session.query(encode(Request.QUERY_SQL, 0, "SELECT 1", ()))
     count = len(part.rows)
     while part.more:
-        part = yield from session.next_part()
+        part = yield from session.next_chunk()
         count += len(part.rows)
     return count
 
@@ -130,7 +130,7 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> object:
             if isinstance(effect, Open | Limit):
                 rest = chunk
                 effect = flow.send(None)
-            elif isinstance(effect, Aside):
+            elif isinstance(effect, SideFlow):
                 try:
                     result = _feed(effect.flow, itertools.chain([chunk], chunks))
                 except Error as error:
@@ -142,8 +142,8 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> object:
             elif not chunk:
                 effect = flow.throw(ConnectionLost("closed"))
             elif isinstance(effect, Into):
-                count = min(len(effect.room), len(chunk))
-                effect.room[:count] = chunk[:count]
+                count = min(len(effect.buffer), len(chunk))
+                effect.buffer[:count] = chunk[:count]
                 rest = chunk[count:]
                 effect = flow.send(count)
             else:

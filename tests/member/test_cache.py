@@ -54,7 +54,7 @@ def bring_to_files(member):
         (index,) = other.execute("SELECT dqlite_index()").fetchone()
         other.execute("REPLACE INTO t (rowid, a) VALUES (1, randomblob(600000))")
         other.execute("REPLACE INTO t (rowid, a) VALUES (1, randomblob(600000))")
-    wait_until(lambda: Base(Path(member.data_dir)).mark.index >= index)
+    wait_until(lambda: Base(Path(member.data_dir)).checkpoint.index >= index)
 
 
 def forget_files(member):

@@ -38,7 +38,7 @@ def member():
             for _ in range(ROWS):
                 client.execute("INSERT INTO t (b) VALUES (randomblob(?))", ROW)
         base = Base(found.data_dir)
-        wait_until(lambda: base.mark.index == closed_segments(found.data_dir)[-1].last, 30)
+        wait_until(lambda: base.checkpoint.index == closed_segments(found.data_dir)[-1].last, 30)
         yield found
         assert found.crash is None
 
@@ -115,7 +115,7 @@ def test_a_dump_has_the_rows_of_its_beginning(member, tmp_path):
         for number in range(ROWS - 4, ROWS + 1):
             writer.execute("UPDATE t SET b = randomblob(?) WHERE a = ?", ROW, number)
         base = Base(member.data_dir)
-        wait_until(lambda: base.mark.index == closed_segments(member.data_dir)[-1].last, 30)
+        wait_until(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last, 30)
         assert finish_dump(client, tmp_path, sql) == rows
 
 
@@ -182,7 +182,7 @@ def test_the_largest_dump():
         member.stop()
         base = Base(member.data_dir)
         for name, pages in (("fit", most), ("big", most + 1)):
-            path = base.folder / str(base.mark.places[name])
+            path = base.folder / str(base.checkpoint.file_numbers[name])
             first = path.read_bytes()[:PAGE]
             with DatabaseFile(path) as file:
                 file.write(1, first[:28] + pages.to_bytes(4, "big") + first[32:])

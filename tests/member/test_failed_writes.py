@@ -79,12 +79,12 @@ def test_no_descriptor_for_the_file_of_the_database(interposer):
         with RawClient(member.address, "app") as raw:
             raw.execute(FILL)
             raw.execute("CREATE TABLE more AS SELECT randomblob(600000)")
-        wait_until(lambda: "app" in Base(member.data_dir).mark.places)
+        wait_until(lambda: "app" in Base(member.data_dir).checkpoint.file_numbers)
         cluster.restart(0)
         base = Base(member.data_dir)
         with RawClient(member.address, "app") as raw:
             with (
-                interposer("no descriptor", base.folder / str(base.mark.places["app"])),
+                interposer("no descriptor", base.folder / str(base.checkpoint.file_numbers["app"])),
                 pytest.raises(Refused, match="no file descriptor left for the database") as caught,
             ):
                 raw.query("SELECT sum(length(body)) FROM t")

@@ -13,7 +13,7 @@ from dqlite_dbapi import Error, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.objects import decode_part
+from dqlite_node.archive.objects import decode_segment
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.restore_points import Stamp
@@ -63,7 +63,7 @@ def then(source, moment, target, query=LOOK, database="app"):
 def archived(folder):
     """Return what an archive has of each entry."""
     archive = Archive(str(folder))
-    parts = (decode_part(name, archive.get(name)) for name in archive.store.names("000001/log/"))
+    parts = (decode_segment(name, archive.get(name)) for name in archive.store.names("000001/log/"))
     return [each for part in parts for each in part.transactions]
 
 
@@ -119,8 +119,8 @@ def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
             connection.execute(CHANGE)
             [(last, _, _)] = connection.execute(LOOK).fetchall()
         eventually(lambda: sum(each.rows == rows for each in archived(folder)) == last)
-        entries = [each for each in archived(folder) if each.entry > filled and each.place]
-        firsts = [at for at, each in enumerate(entries) if each.place == 1]
+        entries = [each for each in archived(folder) if each.entry > filled and each.chunk]
+        firsts = [at for at, each in enumerate(entries) if each.chunk == 1]
         chosen = {entries[at + step].at for at in firsts for step in (-1, 10)} | {entries[-2].at}
         for stamp in chosen:
             gen = sum(each.commits and each.at <= stamp for each in entries)

@@ -13,7 +13,7 @@ from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.checkpoint.page_check import DOUBTED, StoredDatabase
+from dqlite_node.data.checkpoint.page_check import SUSPECT_FILE, StoredDatabase
 from dqlite_node.data.directory.contents import read_cluster, write_cluster
 from dqlite_node.data.log.segments import closed_segments
 from tests.faults.replicas import replicas_agree
@@ -37,7 +37,9 @@ def execute(cluster, *statements):
 def rest(*members):
     """Wait until the bases have all closed segments."""
     for each in (member.data_dir for member in members):
-        wait_until(lambda each=each: Base(each).mark.index == closed_segments(each)[-1].last, 30)
+        wait_until(
+            lambda each=each: Base(each).checkpoint.index == closed_segments(each)[-1].last, 30
+        )
 
 
 def fill(cluster, rows=30):
@@ -70,7 +72,7 @@ def cluster(three, caplog):
     assert replicas_agree(three.addresses, "app")
     rest(*three.members)
     assert [list(file_of(member).compare_all()) for member in three.members] == [[], [], []]
-    assert not any((member.data_dir / "base" / DOUBTED).exists() for member in three.members)
+    assert not any((member.data_dir / "base" / SUSPECT_FILE).exists() for member in three.members)
 
 
 def file_of(member):

@@ -77,7 +77,7 @@ def look(path):
 
 def look_in_base(directory):
     base = Base(directory)
-    return look(base.folder / str(base.mark.places["app"]))
+    return look(base.folder / str(base.checkpoint.file_numbers["app"]))
 
 
 def log_size(directory):
@@ -138,7 +138,7 @@ def test_a_start_in_the_middle(interrupted, make_node):
     """The transaction is abandoned, and the base gets past it although nobody writes."""
     member, last = interrupted
     with make_node(kept_log=KEPT, node_id=None) as again:
-        wait_until(lambda: Base(member.data_dir).mark.index > last, 60)
+        wait_until(lambda: Base(member.data_dir).checkpoint.index > last, 60)
         assert look_in_base(member.data_dir) == (0, 0, 6000)
         with opened(again.address) as connection:
             assert connection.execute(LOOK).fetchone() == (0, 0, 6000)
@@ -149,9 +149,9 @@ def test_a_start_in_the_middle(interrupted, make_node):
 def test_a_start_that_is_killed_leaves_no_snapshot_that_counts(interrupted, make_node, tmp_path):
     """It stands for entries that the files do not have."""
     member, _ = interrupted
-    with Base(member.data_dir).shown():
+    with Base(member.data_dir).as_snapshot():
         (snapshot,) = member.data_dir.glob("snapshot-*[0-9]")
-        assert int(snapshot.name.split("-")[2]) > Base(member.data_dir).mark.index
+        assert int(snapshot.name.split("-")[2]) > Base(member.data_dir).checkpoint.index
         shutil.copytree(member.data_dir, tmp_path / "killed")
     again = make_node(data_dir=tmp_path / "killed", node_id=None)
     with again, opened(again.address) as connection:
@@ -289,5 +289,5 @@ def test_large_transactions_of_several_databases_go_in_the_order_of_their_commit
             client.read()
         cluster.stop(0)
         entries = [e for each in closed_segments(member.data_dir) for e in read_segment(each)]
-    parts = [part for entry in entries if (part := read_transaction(entry)) and part.place == 1]
+    parts = [part for entry in entries if (part := read_transaction(entry)) and part.chunk == 1]
     assert [part.database for part in parts] == names

@@ -8,15 +8,15 @@ from contextlib import closing, suppress
 import pytest
 
 from dqlite_dbapi import Client, connect
-from dqlite_dbapi.protocol.membership import DONE, MARK
+from dqlite_dbapi.protocol.membership import CHECKPOINT, DONE
 from dqlite_dbapi.wire.log import Segment
 from dqlite_node import LocalCluster
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.checkpoint.checkpointer import LOAN_FACTOR, BaseKeeper
+from dqlite_node.data.checkpoint.checkpointer import LEASE_FACTOR, Checkpointer
 from dqlite_node.data.directory.contents import MIB
-from dqlite_node.data.log.lease import loan
+from dqlite_node.data.log.lease import log_lease
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.settings import Settings
 from tests.support.pools import wait_until
@@ -35,7 +35,7 @@ class Source:
         self.client, self._connection = client, connection
         connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
 
-    def read(self, name=MARK):
+    def read(self, name=CHECKPOINT):
         self.client.read_file(self.address, name, 0, 1, bytes)
 
     def write(self, mebibytes):
@@ -44,7 +44,7 @@ class Source:
             self._connection.execute("REPLACE INTO t VALUES (1, randomblob(?))", [MIB])
             self.read()
         base = Base(self.directory)
-        wait_until(lambda: self.read() or base.mark.index == self._segments()[-1].last, 60)
+        wait_until(lambda: self.read() or base.checkpoint.index == self._segments()[-1].last, 60)
 
     def wait_for_step(self):
         """Wait until the member has decided again what to cut: each step notes the last commit."""
@@ -72,9 +72,9 @@ def source():
 
 
 def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
-    with suppress(ZeroDivisionError), loan(source.client, source.address):
+    with suppress(ZeroDivisionError), log_lease(source.client, source.address):
         source.write(SEGMENT)
-        with loan(source.client, source.address):
+        with log_lease(source.client, source.address):
             pass
         source.read(DONE)  # as an older client ends
         source.wait_for_step()
@@ -86,7 +86,7 @@ def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
 def test_an_older_client_has_a_loan_without_asking(source):
     source.read()
     source.write(SEGMENT)
-    with loan(source.client, source.address):
+    with log_lease(source.client, source.address):
         pass
     source.wait_for_step()
     assert source.first_entry == 1
@@ -95,10 +95,10 @@ def test_an_older_client_has_a_loan_without_asking(source):
 
 
 def test_a_reader_that_never_ends_holds_a_limited_log(source):
-    source.write(LOAN_FACTOR + 2 * SEGMENT)
+    source.write(LEASE_FACTOR + 2 * SEGMENT)
     source.wait_for_step()
     size = sum(each.weight for each in closed_segments(source.directory))
-    assert LOAN_FACTOR * MIB <= size <= (LOAN_FACTOR + SEGMENT) * MIB
+    assert LEASE_FACTOR * MIB <= size <= (LEASE_FACTOR + SEGMENT) * MIB
 
 
 @pytest.mark.parametrize(
@@ -110,13 +110,13 @@ def test_the_limit_grows_with_the_databases_and_needs_room(
     tmp_path, monkeypatch, min_free, saved, held
 ):
     (tmp_path / "base").mkdir()
-    (tmp_path / "base" / "mark").write_bytes(Mark(saved, 1, saved).to_json())
+    (tmp_path / "base" / "mark").write_bytes(CheckpointRecord(saved, 1, saved).to_json())
     sizes = {Segment.name_of(entry, entry): 100 * MIB for entry in range(1, 6)}
     for name, size in {**sizes, "base/0": 250 * MIB}.items():
         with (tmp_path / name).open("wb") as file:
             file.truncate(size)
-    monkeypatch.setattr(libdqlite, "has_loans", lambda: True)
-    monkeypatch.setattr(libdqlite, "held", lambda: None)
+    monkeypatch.setattr(libdqlite, "has_leases", lambda: True)
+    monkeypatch.setattr(libdqlite, "retained_index", lambda: None)
     address = "127.0.0.1:9001"
     settings = Settings(address, address, str(tmp_path), None, 1, kept_log=MIB, min_free=min_free)
-    assert BaseKeeper(settings, threading.Event())._held() == held
+    assert Checkpointer(settings, threading.Event())._held() == held

@@ -10,7 +10,7 @@ from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode
 from dqlite_node import LocalCluster, Node
-from dqlite_node.cluster.chunk_support import Takers
+from dqlite_node.cluster.chunk_support import ChunkSupport
 from dqlite_node.data.directory.contents import MIB
 from dqlite_node.local_cluster import HOST, reserve_port
 from tests.support.disks import Disks
@@ -169,7 +169,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
     client = stack.enter_context(Client(cluster.addresses))
     client.add(spare.id, spare.address, Role.SPARE)
     connection = open_table(stack, cluster)
-    wait_until(lambda: Takers(cluster.members[0].data_dir).known.get(2) is False)
+    wait_until(lambda: ChunkSupport(cluster.members[0].data_dir).known.get(2) is False)
     spare.stop()
     cluster.restart(0)
     assert f"64 MB, which applies because member {spare.address} does not" in refusal(
@@ -186,11 +186,11 @@ def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
     client = stack.enter_context(Client(cluster.addresses, timeout=60))
     spare = newcomer(stack, tmp_path, 4)
     client.add(spare.id, spare.address, Role.SPARE)
-    wait_until(lambda: len(Takers(cluster.members[0].data_dir).known) == 4)
+    wait_until(lambda: len(ChunkSupport(cluster.members[0].data_dir).known) == 4)
     spare.kill()
     cluster.kill(2)
     assert sends_parts(cluster)
-    wait_until(lambda: len(Takers(cluster.members[1].data_dir).known) == 4)
+    wait_until(lambda: len(ChunkSupport(cluster.members[1].data_dir).known) == 4)
     cluster.kill(0)
     cluster.kill(1)
     cluster.restart(1)

@@ -208,7 +208,10 @@ def test_close_hands_over_lead_and_vote(hosts, eventually):
 
 def test_one_of_two_voters_stops_before_the_leader_has_changed_its_role(hosts):
     """As when two of three are stopped and removed without a pause. The quorum stays."""
-    slow = {"process.role_thread.LEADER_TICK": 600, "cluster.membership.role_manager.PATIENCE": 0}
+    slow = {
+        "process.role_thread.LEADER_TICK": 600,
+        "cluster.membership.role_manager.ASSIGN_TIMEOUT": 0,
+    }
     two = hosts(2, adjust_interval=600, launcher=with_constants(slow))
     apps = two.start()
     first = two.leader()

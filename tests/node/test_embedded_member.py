@@ -188,7 +188,7 @@ print(store.app.node.pid)
 
 
 def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.5)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     with Node(addresses[0], data), pytest.raises(NodeStartError, match="in use"):
         start(addresses[0])
     start(addresses[0])
@@ -238,7 +238,7 @@ def test_another_release_is_told(start, caplog, monkeypatch):
 
 
 def test_another_address_is_refused(start, addresses, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.0)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.0)
     start(addresses[0])
     with pytest.raises(NodeStartError, match=f"{addresses[0]}', not '{addresses[1]}"):
         start(addresses[1])

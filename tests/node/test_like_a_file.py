@@ -185,7 +185,7 @@ def test_new_connections_follow_a_link(data_dir):
 def test_a_script_does_not_keep_out_the_url_with_an_address(
     data_dir, addresses, monkeypatch, caplog
 ):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.0)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.0)
     sql_in(data_dir, CREATE, address=addresses[0])
     with closing(connect(url_in(data_dir), connect_timeout=60)) as db:
         assert "is now private" in caplog.text

@@ -157,7 +157,7 @@ def test_data_without_identity_needs_an_id(make_node):
 
 
 def test_one_directory_per_member(make_node, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.5)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     with make_node() as node, socket.create_server(("127.0.0.1", 0)) as other:
         second = make_node(f"127.0.0.1:{other.getsockname()[1]}", node.data_dir)
         with pytest.raises(NodeStartError):

@@ -81,7 +81,7 @@ def grants(db):
     with db.connect() as connection:
         ask = connection.exec_driver_sql
         assert ask("SELECT name FROM sqlite_temp_master").all() == []
-        assert not connection.connection.executor.has_own_schema
+        assert not connection.connection.executor.has_temp_schema
         return ask("SELECT who, name FROM grants JOIN roles ON id = role ORDER BY 1").all()
 
 

@@ -32,7 +32,7 @@ def test_timeout_is_the_wait_for_another_writer(make_engine):
 def test_the_wait_for_a_writer_is_no_limit_for_ddl(make_engine, query, is_limited):
     with make_engine(query, connect_args={"timeout": 30.0}).connect() as connection:
         driver = connection.connection.dbapi_connection
-        assert (driver.options.busy_timeout, driver.executor.is_timeout_given) == (30, is_limited)
+        assert (driver.options.busy_timeout, driver.executor.is_timeout_set) == (30, is_limited)
 
 
 def test_dates_that_the_driver_converts(make_engine):

@@ -13,7 +13,7 @@ from dqlite_dbapi.tls import login_context
 from dqlite_dbapi.wire.constants import ROWS_PART, LockOperation, Request, Response
 from dqlite_dbapi.wire.frames import Frame
 from dqlite_node import Node
-from dqlite_node.archive.objects import decode_part
+from dqlite_node.archive.objects import decode_segment
 from dqlite_node.archive.reader import Archive
 from tests.support.everything import SCHEMA, VALUES
 from tests.support.leaders import PATIENT
@@ -122,7 +122,7 @@ class Trial:
     def _archived(self) -> int:
         archive = Archive(str(self.archive))
         name = max(archive.store.names("000001/log/"), default=None)
-        return decode_part(name, archive.get(name)).last if name else 0
+        return decode_segment(name, archive.get(name)).last if name else 0
 
 
 class _Connection(RawClient):

@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import dqlite_dbapi
-from dqlite_dbapi.embedded_member import leave_unused
+from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_node import channel
 
@@ -38,7 +38,7 @@ def sql_in(directory: Path, *statements: str, **options: object) -> list:
                 for it in map(connection.execute, statements)
             ][-1]
     finally:
-        leave_unused(directory)
+        detach_unused(directory)
 
 
 #: The last lines of a script.

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
-from dqlite_dbapi.protocol.effects import Aside, Limit, Open, Race, RaceResult, Sleep, Watch
+from dqlite_dbapi.protocol.effects import Limit, Open, Race, RaceResult, SideFlow, Sleep, Watch
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode
 
@@ -100,7 +100,7 @@ class ScriptedCluster:
                         self._step()
                 elif isinstance(effect, Race):
                     answer = self._race(effect)
-                elif isinstance(effect, Aside):
+                elif isinstance(effect, SideFlow):
                     answer = self.run(effect.flow)
                 elif not isinstance(effect, Limit | Watch):
                     if self.members[address] == "silent":

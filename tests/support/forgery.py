@@ -39,7 +39,7 @@ def fill(addresses, members, databases=("app",)):
     execute(addresses, *["INSERT INTO filler VALUES (zeroblob(300000))"] * 3, database="filler")
 
     def is_in_files():
-        if all(Base(each.data_dir).mark.index >= entry for each in members):
+        if all(Base(each.data_dir).checkpoint.index >= entry for each in members):
             return True
         # The files only get the closed segments of the log, and writes close those.
         change = "UPDATE filler SET b = randomblob(300000) WHERE rowid = 1"
@@ -55,7 +55,7 @@ def fill(addresses, members, databases=("app",)):
 def forge(directory, old: bytes, new: bytes, database: str = "app") -> None:
     """Replace the first `old` in the file of a database, which the base must have."""
     base = Base(directory)
-    path = base.folder / str(base.mark.places[database])
+    path = base.folder / str(base.checkpoint.file_numbers[database])
     content = path.read_bytes()
     number = content.index(old) // PAGE
     with DatabaseFile(path) as file:

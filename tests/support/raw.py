@@ -54,7 +54,7 @@ class RawClient:
         """Receive one message, which may be a FAILURE."""
         while (frame := self._buffer.next_frame()) is None:
             if self._buffer.is_long:
-                with self._buffer.room() as room:
+                with self._buffer.get_buffer() as room:
                     count = self.socket.recv_into(room)
                 self._buffer.filled(count)
             else:

@@ -9,11 +9,11 @@ import sys
 from collections.abc import Generator
 from contextlib import suppress
 
-from dqlite_dbapi.network.tunnel import PIECE, Tunnel
+from dqlite_dbapi.network.tunnel import TLS_CHUNK, Tunnel
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.login import log_in
 from dqlite_node.binding.tunnels import SWITCH, TESTED
-from dqlite_node.gate.blocking_connection import Blocking
+from dqlite_node.gate.blocking_connection import BlockingConnection
 
 CAN_CALL_DIRECTLY = (
     sys.version_info[:2] in TESTED and not sys.abiflags and hasattr(_ssl, "__file__")
@@ -22,7 +22,7 @@ CAN_CALL_DIRECTLY = (
 METHODS = {"directly": ["env", f"{SWITCH}="], "by-python": ["env", f"{SWITCH}=1"]}
 
 
-class TLSPeer(Blocking):
+class TLSPeer(BlockingConnection):
     """A connection after its handshake, with the plain socket `raw` and its `tunnel`."""
 
     def __init__(self, address: str, context: ssl.SSLContext) -> None:
@@ -30,7 +30,7 @@ class TLSPeer(Blocking):
         self.raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.tunnel = Tunnel(context, "127.0.0.1")
         super().__init__(self.raw, self.tunnel)
-        _run(self.tunnel.shake_hands(), self.raw)
+        _run(self.tunnel.handshake(), self.raw)
 
     def log_in(self, user: str, password: str) -> None:
         """Log in; the driver's errors if that fails."""
@@ -40,14 +40,14 @@ class TLSPeer(Blocking):
         """Return all plain bytes until the member closes the connection."""
         parts = []
         with suppress(ConnectionError):
-            while part := self.recv(PIECE):
+            while part := self.recv(TLS_CHUNK):
                 parts.append(part)
         return b"".join(parts)
 
 
-def _run(flow: Generator[bytes, bytes, None], peer: socket.socket | Blocking) -> None:
+def _run(flow: Generator[bytes, bytes, None], peer: socket.socket | BlockingConnection) -> None:
     with suppress(StopIteration):
         peer.sendall(next(flow))
-        while received := peer.recv(PIECE):
+        while received := peer.recv(TLS_CHUNK):
             peer.sendall(flow.send(received))
         raise ConnectionResetError("the member has closed the connection")

@@ -37,7 +37,7 @@ def split_script(text: str) -> Iterator[Line]:
     """Yield statements, and commands such as `.tables`, which take a line each."""
     lines = (match[0] for match in re.finditer(r".+\n?|\n", text))
     # As in sqlite3's shell, # begins a comment.
-    return script_lines.pieces(lines, re.compile("#"), (".", "\\"))
+    return script_lines.scan(lines, re.compile("#"), (".", "\\"))
 
 
 def split_words(arg: str, usage: str, *counts: int) -> list[str]:

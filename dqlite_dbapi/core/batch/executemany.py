@@ -46,7 +46,7 @@ def execute_many(
     # item, which may use this connection, so its items are taken one by one.
     is_sequence = type(items) is list or type(items) is tuple
     writer = _BulkWriter(executor, statement, is_sequence=is_sequence)
-    is_autocommit = not (executor.transaction.is_open or statement.kind in executor.implied)
+    is_autocommit = not (executor.transaction.is_open or statement.kind in executor.begin_on)
     try:
         try:
             spans: Iterator[Any] = iter([items]) if is_sequence else zip(rows)
@@ -141,10 +141,10 @@ class _BulkWriter:
         take hours for them.
         """
         executor = self._executor
-        if self._statement.returning and not executor.session.takes_many:
+        if self._statement.returning and not executor.session.has_exec_many:
             return False  # another program's member would refuse it
         return executor.transaction.is_open or (
-            self._is_sequence and Kind.WRITE not in executor.implied
+            self._is_sequence and Kind.WRITE not in executor.begin_on
         )
 
     def _execute_row(self, values: Sequence[object]) -> Flow[None]:

@@ -81,4 +81,4 @@ class FallbackSender:
         message = encode_sql(_QUERY, FACTS.encoded, (table,))
         chunk = yield from self._executor.session.query(message)
         # The query asks for no temporary triggers: that alone would make a temp schema appear.
-        self._is_plain = is_plain(chunk.rows[0]) and not self._executor.has_own_schema
+        self._is_plain = is_plain(chunk.rows[0]) and not self._executor.has_temp_schema

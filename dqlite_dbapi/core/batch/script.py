@@ -86,7 +86,7 @@ class Script:
         executor, sender = self._executor, self._sender
         batch = _next_batch(self._texts, sender.done)
         # A supervisor must see each statement, and the check for function stubs may have to.
-        if len(batch) > 1 and executor.supervisor is None and not executor.function_stubs:
+        if len(batch) > 1 and executor.supervisor is None and not executor.stubs:
             if executor.trace is not None:
                 for text in batch:
                     executor.call_user_code(executor.trace, text)

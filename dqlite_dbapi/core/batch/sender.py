@@ -61,7 +61,7 @@ class BatchSender(Generic[T]):
         self._batch_size = len(items)
         while items:
             statement = statement_for(items)
-            begins = self._implicit and statement.kind in executor.implied
+            begins = self._implicit and statement.kind in executor.begin_on
             is_committed = executor.transaction.state is TransactionState.IDLE and not begins
             if executor.needs_slow_path:
                 yield from executor.limit_transaction()
@@ -94,8 +94,8 @@ class BatchSender(Generic[T]):
         """Send one request for the first of `items`."""
         executor, session = self._executor, self._executor.session
         batch: Sequence[T] = items[: self._batch_size]  # type: ignore[assignment]
-        self._sent = len(batch) if session.takes_many else 1
-        if not session.takes_many:
+        self._sent = len(batch) if session.has_exec_many else 1
+        if not session.has_exec_many:
             return self._record((yield from self._send_plain(batch)), session)
         if executor.transaction.is_committing:
             return (

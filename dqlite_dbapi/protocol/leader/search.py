@@ -41,9 +41,9 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol.backoff import delays
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
-from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, REACH_HINT, TrustedMembers, are_strangers
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, REACH_HINT, TrustedMembers, are_disjoint
 from dqlite_dbapi.protocol.leader.connect_queue import Group, Ticket
-from dqlite_dbapi.protocol.leader.second_cluster import LONGEST, require_one_cluster
+from dqlite_dbapi.protocol.leader.second_cluster import MAX_WAIT, require_one_cluster
 from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.session import Session
@@ -51,23 +51,23 @@ from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
 #: The last known leader has this many seconds before the other members are asked as well.
-FIRST_ATTEMPT = 0.5
+FIRST_TIMEOUT = 0.5
 #: If no address could ever be reached, the search ends after this many seconds.
 FAIL_FAST = 1.5
 #: A raced member has this many seconds for one attempt; for a login after a timeout, twice as many.
-RACED_ATTEMPT = 3.0
+RACE_TIMEOUT = 3.0
 #: The known cluster has this many seconds to find a leader before another one is trusted, and so
 #: many to answer at all.
 ELECTION_GRACE = 2.0
-LAST_CHANCE = 0.3
-WIDTH = 16
+ANSWER_GRACE = 0.3
+RACE_WIDTH = 16
 _MAX_HOPS = 3
 #: Only the leader refuses with the first two, and all would with the others: the search ends.
 _FINAL = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES, PERMISSION_DENIED, NOT_AUTHORISED)
 #: After a member has refused the client, the others have this many seconds to let it in.
-SECOND_OPINION = 1.0
+REFUSAL_GRACE = 1.0
 #: Seconds for which members that may lag are asked again after a refused login, and the pause.
-CATCH_UP, _LOGIN_PAUSE = 3.0, 0.5
+SYNC_GRACE, _LOGIN_PAUSE = 3.0, 0.5
 _REFUSALS = AuthenticationError, CertificateError
 _POLL_INTERVAL = 0.01  # seconds between checks of the other members' answers
 #: A connection to an address that is not a member's own is kept for as long as the search had
@@ -145,9 +145,9 @@ class LeaderSearch:
         try:
             yield from ticket.join(self._group)
             session = yield from self._connect(deadline)
-            is_new = not self._known or are_strangers(self._known, session.members)
+            is_new = not self._known or are_disjoint(self._known, session.members)
             if is_new and session.members and len(self._view.candidates()) > 1:
-                ticket.renew(2 * LONGEST)
+                ticket.renew(2 * MAX_WAIT)
                 yield from require_one_cluster(session, self._view, self._elapsed, self._clock)
             self._view.learn(session)
             ticket.queue.successes += 1
@@ -159,7 +159,7 @@ class LeaderSearch:
             raise
         finally:
             ticket.abandon()
-        session.patience = limit
+        session.timeout = limit
         yield Limit(limit)
         if session.leader:
             yield Watch(SuccessorSearch(session, self._view, self._clock, self._group).check)
@@ -197,7 +197,7 @@ class LeaderSearch:
         """
         needed = math.inf if address == self._view.preferred else 4 * self._ticket.queue.login_time
         remaining = self._remaining(deadline)
-        return max(min(FIRST_ATTEMPT, remaining), min(needed, RACED_ATTEMPT, remaining / 2))
+        return max(min(FIRST_TIMEOUT, remaining), min(needed, RACE_TIMEOUT, remaining / 2))
 
     def _search(self, first: str, error: Error, deadline: float) -> Flow[Session]:
         """Ask all members, after the attempt at `first` has failed with `error`."""
@@ -224,7 +224,7 @@ class LeaderSearch:
             candidates = tuple(dict.fromkeys((*candidates, *self._listed())))
             racing = frozenset(candidates)
             polls = tuple(partial(self._poll, each, deadline, racing) for each in candidates)
-            outcome = yield Race(polls, WIDTH)
+            outcome = yield Race(polls, RACE_WIDTH)
             if isinstance(outcome.value, Session):
                 return outcome.value
             if isinstance(outcome.value, Error):
@@ -274,7 +274,7 @@ class LeaderSearch:
             ):
                 return refusal_among(self._outcomes.values()) or last
             is_busy = self._is_secured and isinstance(last, Timeout)
-            timeout = min(RACED_ATTEMPT * (2 if is_busy else 1), self._remaining(deadline))
+            timeout = min(RACE_TIMEOUT * (2 if is_busy else 1), self._remaining(deadline))
             try:
                 return (yield from self._attempt(address, timeout, racing, slot))
             except Error as error:
@@ -284,7 +284,7 @@ class LeaderSearch:
                 if isinstance(error, _REFUSALS) and self._clock() < deadline:
                     continue
                 # The last attempt may have had no time: then the one before it is more informative.
-                had_time = timeout >= RACED_ATTEMPT or not isinstance(error, Timeout)
+                had_time = timeout >= RACE_TIMEOUT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason
                 if not error.is_retryable or self._should_stop(racing) or self._clock() >= deadline:
                     raise reason from None
@@ -298,18 +298,18 @@ class LeaderSearch:
 
         All addresses are given up together: while one is silent, a member may start at another.
         """
-        have_failed = not self._has_contact and len(self._outcomes) >= min(len(racing), WIDTH)
+        have_failed = not self._has_contact and len(self._outcomes) >= min(len(racing), RACE_WIDTH)
         return self._has_moved() or (have_failed and self._clock() > self._race_began + FAIL_FAST)
 
     def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
         """Wait until a member that has refused is worth asking again; False if it never is."""
         began = self._clock()
         while not self._admitting and not racing.issubset(self._outcomes):
-            if self._clock() >= min(began + SECOND_OPINION, deadline):
+            if self._clock() >= min(began + REFUSAL_GRACE, deadline):
                 break
             yield Sleep(_POLL_INTERVAL)
         may_lag = bool(self._admitting) or refusal.code == LOGIN_LATER
-        if self._is_refused() and not (may_lag and self._clock() < self._race_began + CATCH_UP):
+        if self._is_refused() and not (may_lag and self._clock() < self._race_began + SYNC_GRACE):
             return False
         yield Sleep(min(_LOGIN_PAUSE, self._remaining(deadline)))
         return True
@@ -362,7 +362,7 @@ class LeaderSearch:
         self._ticket.renew(timeout)
         began = self._clock()
         if session := slot.take(address, began):
-            session.patience = timeout
+            session.timeout = timeout
             yield Limit(timeout)
             return session
         session = Session(address, self._clock, timeout)
@@ -377,16 +377,16 @@ class LeaderSearch:
         self._ticket.end_login(address, self._clock() - began)
         if self._is_secured and self._ticket.queue.successes and not self._ticket.is_searcher:
             # One of many: the member has just answered, and no other connection waits for this one.
-            session.patience = max(timeout, self._remaining(self._deadline) / 2)
-            session.patience = min(session.patience, 2 * RACED_ATTEMPT)
-            yield Limit(session.patience)
+            session.timeout = max(timeout, self._remaining(self._deadline) / 2)
+            session.timeout = min(session.timeout, 2 * RACE_TIMEOUT)
+            yield Limit(session.timeout)
         self._ticket.renew(timeout)
         slot.session, slot.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
         return session
 
     def _leave_queue(self, session: Session) -> None:
         """Continue alone, so that trouble with one database does not hold up the whole queue."""
-        if self._group is not None and not are_strangers(self._known, session.members):
+        if self._group is not None and not are_disjoint(self._known, session.members):
             self._apparent_leader = session.address
             if not self._view.leader:
                 self._view.prefer(session.address)
@@ -394,7 +394,7 @@ class LeaderSearch:
 
     def _require_trusted(self, session: Session) -> None:
         """Raise `NotLeader` for another cluster at an address that the program has not named."""
-        if session.is_stale and are_strangers(self._known, session.members):
+        if session.is_stale and are_disjoint(self._known, session.members):
             reason = "the host name does not resolve, and its last address is another cluster's"
             raise NotLeader(reason, address=session.address) from None
         if not self._trusted.accept(session.address, session.members):
@@ -404,13 +404,13 @@ class LeaderSearch:
         """Add the members that a follower lists to the search, unless there is a better list."""
         if members and not self._has_answer:
             self._latest_list = members
-            self._has_answer = not are_strangers(self._known, members)
+            self._has_answer = not are_disjoint(self._known, members)
 
     def _is_other_cluster(self, session: Session) -> bool:
         """Whether the leader belongs to another cluster, while the known one may still have one."""
-        if not are_strangers(self._known, session.members):
+        if not are_disjoint(self._known, session.members):
             return False
-        grace = ELECTION_GRACE if self._has_answer else LAST_CHANCE
+        grace = ELECTION_GRACE if self._has_answer else ANSWER_GRACE
         return self._clock() < self._race_began + grace
 
 

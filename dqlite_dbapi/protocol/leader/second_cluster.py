@@ -11,8 +11,8 @@ from contextlib import suppress
 from functools import partial
 
 from dqlite_dbapi.errors import ClusterConflict, Error
-from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
-from dqlite_dbapi.protocol.identity import TrustedMembers, are_strangers
+from dqlite_dbapi.protocol.effects import Flow, Open, Race, SideFlow, Sleep
+from dqlite_dbapi.protocol.identity import TrustedMembers, are_disjoint
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.membership import is_leader
 from dqlite_dbapi.protocol.session import Session
@@ -20,7 +20,7 @@ from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
 #: Seconds for which the other addresses may take longer than the leader did, and the overall limit.
-GRACE, LONGEST = 0.1, 0.5
+GRACE, MAX_WAIT = 0.1, 0.5
 _MAX_ASKED = 32  # addresses that are asked at a time
 
 
@@ -31,7 +31,7 @@ def require_one_cluster(
 
     `elapsed`: seconds that it took to open the session with the leader.
     """
-    timeout = min(elapsed + GRACE, LONGEST)
+    timeout = min(elapsed + GRACE, MAX_WAIT)
     asked, addresses = {leader.address}, view.candidates()
     trusted = TrustedMembers(view.seeds, view.members)
     listed = {member.address for member in leader.members}
@@ -42,10 +42,10 @@ def require_one_cluster(
         if not fresh:
             return
         asked.update(fresh)
-        answers = yield Aside(_greet_all(fresh, timeout, clock))
+        answers = yield SideFlow(_greet_all(fresh, timeout, clock))
         for each in sorted(answers, key=lambda s: s.address not in view.seeds):  # seeds first
             is_trusted = trusted.accept(each.address, each.members)
-            if is_trusted and are_strangers(leader.members, each.members):
+            if is_trusted and are_disjoint(leader.members, each.members):
                 foreign[each] = answers[each]
         outside = [each for each in foreign if each.address not in listed]  # no new members
         for each, leads in foreign.items():
@@ -62,9 +62,9 @@ def _greet_all(
     waiting = set(addresses)
 
     def greet(address: str) -> Flow[bool]:
-        session = Session(address, clock, LONGEST)
+        session = Session(address, clock, MAX_WAIT)
         with suppress(Error):
-            yield Open(address, LONGEST)
+            yield Open(address, MAX_WAIT)
             yield from session.open(None)
             answers[session] = yield from is_leader(session)
         waiting.discard(address)

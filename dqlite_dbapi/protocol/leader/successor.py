@@ -53,7 +53,7 @@ class SuccessorSearch:
     def check(self) -> Flow[None]:
         """Raise `ConnectionLost` if the member hangs, and another one leads."""
         result, began, ticket = self._result, self._clock(), Ticket(self._clock)
-        timeout = min(max(self._silent.patience / 10, _TIMEOUT), self._max_timeout)
+        timeout = min(max(self._silent.timeout / 10, _TIMEOUT), self._max_timeout)
         total = 3 * timeout  # two followers, and the silent member
         try:
             yield from ticket.join(self._group)

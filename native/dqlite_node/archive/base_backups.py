@@ -17,13 +17,13 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.generation import EMPTY, Generation
-from dqlite_node.archive.objects import SECURED, BaseBackup, Contents, Position
+from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.database_file import sums_of
 from dqlite_node.data.base.page_changes import now
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
-from dqlite_node.data.checkpoint.page_check import STRETCH
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
+from dqlite_node.data.checkpoint.page_check import RANGE_PAGES
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS
 from dqlite_node.errors import ArchiveError
 from dqlite_node.periodic import PeriodicTask, reason_of
@@ -56,14 +56,14 @@ class BaseBackups:
     def __init__(
         self,
         settings: Settings,
-        checkpointer: BaseKeeper,
+        checkpointer: Checkpointer,
         position: Callable[[], Position | None],
-        is_in_doubt: Callable[[], bool] = lambda: False,
+        is_untrusted: Callable[[], bool] = lambda: False,
         is_disputed: Callable[[], bool] = lambda: False,
     ) -> None:
         """`position` returns the writer's position; None while this member is not archiving.
 
-        `is_in_doubt`: whether the member's files may be wrong, and so must not become a base.
+        `is_untrusted`: whether the member's files may be wrong, and so must not become a base.
         `is_disputed`: the same, because copies differ and no majority agrees.
         """
         self.generation = 0  #: the one that this member has begun
@@ -71,9 +71,9 @@ class BaseBackups:
         self._settings = settings
         self._checkpointer = checkpointer
         self._position = position
-        self._is_in_doubt = is_in_doubt
+        self._is_untrusted = is_untrusted
         self._is_disputed = is_disputed
-        self._archive: Contents | None = None
+        self._archive: Objects | None = None
         self._known: tuple[tuple[str, int], list[BaseBackup]] = (_NONE, [])
         self._stored_for = _NONE  # the generation of the last backup that this member has stored
         self._was_disputed = False  # so the operator may have kept other rows than the archive has
@@ -140,7 +140,7 @@ class BaseBackups:
         return self._is_finishing or libdqlite.leads()  # a member hands over before it stops
 
     def _may_be_wrong(self) -> bool:
-        return self._is_in_doubt() or self._is_disputed()
+        return self._is_untrusted() or self._is_disputed()
 
     def _step(self) -> float:
         self._was_disputed |= self._is_disputed()  # also as a follower, which may lead at the end
@@ -161,7 +161,7 @@ class BaseBackups:
     def _maintain(self, position: Position) -> None:
         if self._archive is None:
             own = self._settings
-            self._archive = Contents(str(own.archive), own.archive_key, own.peer_timeout)
+            self._archive = Objects(str(own.archive), own.archive_key, own.peer_timeout)
         archive = self._archive.branch(position.branch)
         if self._known[0] != position.key:
             self._known = (position.key, Generation(archive, position.generation).bases)
@@ -173,7 +173,7 @@ class BaseBackups:
             remove_older(archive, self._kept_since(archive, position.generation) / 1e6)
             self._has_cleaned = True
 
-    def _kept_since(self, archive: Contents, generation: int) -> int:
+    def _kept_since(self, archive: Objects, generation: int) -> int:
         """Return the oldest timestamp to retain. Clock jumps do not affect it.
 
         Ages come from the timestamps. The longest stop does not count, since the clock may have
@@ -196,7 +196,7 @@ class BaseBackups:
 
     def _is_due(self, position: Position) -> bool:
         """Whether a backup is missing, would speed up restores, or would let segments expire."""
-        record, bases = self._checkpointer.base.mark, self._known[1]
+        record, bases = self._checkpointer.base.checkpoint, self._known[1]
         if record.index + 1 < position.start.first or not record.index or self._may_be_wrong():
             return False
         if self._was_disputed or (not bases and position.start.first != 1):
@@ -210,9 +210,9 @@ class BaseBackups:
         is_costly = cost > max(MIN_COST, self._checkpointer.base.cached_size // 2)
         return record.index > last.index and (is_costly or (is_old and segments > 1))
 
-    def _store(self, archive: Contents, position: Position) -> None:
+    def _store(self, archive: Objects, position: Position) -> None:
         with self._checkpointer.lock:
-            record = self._checkpointer.base.mark
+            record = self._checkpointer.base.checkpoint
         # Another member may have begun at the same entry, and have stored later pages.
         folder = f"{record.index:016}-{secrets.token_hex(4)}"
         prefix = f"{position.generation:06}/data/{folder}/"
@@ -220,7 +220,7 @@ class BaseBackups:
             numbers = range(len(record.databases))
             chunks = [self._store_file(archive, position, record, prefix, at) for at in numbers]
             with self._checkpointer.lock:
-                end = self._checkpointer.base.mark
+                end = self._checkpointer.base.checkpoint
             if end.begun > end.index:
                 raise ArchiveError("a checkpoint of the member's files is incomplete")
             while self._check(position).next <= end.transaction:
@@ -238,14 +238,14 @@ class BaseBackups:
         _log.info("member %s has stored its databases in the archive", self._settings.address)
 
     def _store_file(
-        self, archive: Contents, pos: Position, record: Mark, prefix: str, index: int
+        self, archive: Objects, pos: Position, record: CheckpointRecord, prefix: str, index: int
     ) -> int:
         """Store one database; return the number of chunks."""
         path, count = self._checkpointer.base.folder / str(index), 0
         while record.databases[index] != FREE_PLACE:
             start = count * CHUNK_SIZE
             with self._checkpointer.lock:
-                if not path.exists() and len(self._checkpointer.base.mark.databases) <= index:
+                if not path.exists() and len(self._checkpointer.base.checkpoint.databases) <= index:
                     return count  # it was removed meanwhile, which the log has
                 with path.open("rb") as file:
                     file.seek(start)
@@ -256,7 +256,7 @@ class BaseBackups:
             if not chunk:
                 return count
             if not is_intact:
-                for at in range(start, start + len(chunk), STRETCH * PAGE):
+                for at in range(start, start + len(chunk), RANGE_PAGES * PAGE):
                     libdqlite.suspect(index, at // PAGE + 1)
                 raise ArchiveError(f"the database {record.databases[index]!r} has damaged pages")
             self._check(pos)
@@ -289,7 +289,7 @@ class BaseBackups:
         return new
 
 
-def remove_older(archive: Contents, cutoff: float) -> None:
+def remove_older(archive: Objects, cutoff: float) -> None:
     """Delete what only restores to before `cutoff`, a timestamp in seconds, would need."""
     until, generations, all_branches = cutoff * 1e6, Generation.all(archive), branches(archive)
     if not all(each.closed for each in all_branches):
@@ -309,7 +309,7 @@ def remove_older(archive: Contents, cutoff: float) -> None:
             return
 
 
-def _remove_branches(archive: Contents, closed: list[Branch], until: float) -> None:
+def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> None:
     """Remove those that were written and closed before the timestamp `until`."""
     for name in (each.name for each in closed):
         generations = Generation.all(archive.branch(name))
@@ -325,7 +325,7 @@ def _remove_generation(generation: Generation) -> None:
     generation.contents.store.remove([f"generation/{generation.number:06}"])
 
 
-def _remove_before(archive: Contents, generation: int, base: BaseBackup) -> None:
+def _remove_before(archive: Objects, generation: int, base: BaseBackup) -> None:
     """Remove what comes before a base."""
     for kind in ("base", "data"):
         _remove(archive, f"{generation:06}/{kind}/", f"{generation:06}/{kind}/{base.index:016}")
@@ -341,7 +341,7 @@ def _remove_before(archive: Contents, generation: int, base: BaseBackup) -> None
     archive.store.remove(older[:-MAX_JUMPS])
 
 
-def _remove(archive: Contents, prefix: str, before: str = "~") -> None:
+def _remove(archive: Objects, prefix: str, before: str = "~") -> None:
     """Remove all names with a prefix, up to one that stays."""
     while names := [each for each in archive.names(prefix, "", _LIST_BATCH) if each < before]:
         archive.store.remove(names)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from dqlite_dbapi.wire.log import Assembly, Transaction
+from dqlite_dbapi.wire.log import ChunkTracker, Transaction
 from dqlite_node.archive.database_builder import Builder
 from dqlite_node.data.base.reader import read_pages
 from dqlite_node.data.log.reader import Files
@@ -29,7 +29,7 @@ class CheckedBuilder:
         self._reads_all = reads_all
         #: By database and page: the file from which it should have come, and what is wrong.
         self._damaged: dict[str, dict[int, tuple[str, str]]] = {}
-        self._assembly = Assembly()
+        self._assembly = ChunkTracker()
         self._chunk_pages: set[int] = set()  # damaged pages that an incomplete transaction has
 
     def load(self, file: str, database: str, *, has_sums: bool = True) -> None:
@@ -76,18 +76,18 @@ class CheckedBuilder:
     def restart(self) -> None:
         """See `Builder.restart`."""
         self.builder.restart()
-        self._damaged, self._assembly = {}, Assembly()
+        self._damaged, self._assembly = {}, ChunkTracker()
 
     def apply(self, transactions: Sequence[Transaction], until: int) -> bool:
         """See `Builder.apply`."""
         has_more = self.builder.apply(transactions, until)
         for each in takewhile(lambda each: each.at <= until, transactions if self._damaged else ()):
-            if each.place == 1:
+            if each.chunk == 1:
                 self._chunk_pages = set()
-            if each.place:
+            if each.chunk:
                 self._chunk_pages |= self._damaged.get(each.database, {}).keys() & each.pages.keys()
             if completed := self._assembly.add(each):
-                self._replace(completed.last, self._chunk_pages if each.place else ())
+                self._replace(completed.last, self._chunk_pages if each.chunk else ())
         return has_more
 
     def _replace(self, transaction: Transaction, chunk_pages: Iterable[int] = ()) -> None:

@@ -11,7 +11,7 @@ from typing import IO, NamedTuple
 
 from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.options import FREE_PLACE
-from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, Transaction
+from dqlite_dbapi.wire.log import PAGE, ChunkTracker, MissingChunks, Transaction
 from dqlite_node.archive.restore_points import Stamp, ambiguous
 from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.base.page_changes import now
@@ -110,7 +110,7 @@ class Builder:
         `verifies`: False to accept an archive's result without the members' checksums.
         """
         self.verifies = verifies
-        self._assembly = Assembly()
+        self._assembly = ChunkTracker()
         self._spool = _Spool(folder)
         self._drop_sink = drop_sink
         self._open_sink = open_sink
@@ -136,7 +136,7 @@ class Builder:
         self.close()
         for name in list(self._sinks):
             self.remove(name)
-        self._assembly, self._sums = Assembly(), {} if has_checksums else None
+        self._assembly, self._sums = ChunkTracker(), {} if has_checksums else None
         self._has_time, self.compared, self.unverified = True, 0, ""
         self.begin((), Reached(0, 0))
 
@@ -212,12 +212,12 @@ class Builder:
         name, incomplete = entry.database, self._assembly.first
         try:
             completed = self._assembly.add(entry)
-        except MissingParts as error:
+        except MissingChunks as error:
             raise ArchiveError(str(error)) from error
         if completed is not None and entry.removes:
             self.remove(name)
         elif completed is not None:
-            for pages in self._spool.take() if completed.parts else ():
+            for pages in self._spool.take() if completed.chunks else ():
                 self.write(completed.last._replace(pages=pages))
             self.write(completed.last)
             self.databases.add(name)

@@ -16,11 +16,11 @@ from dqlite_node.archive.objects import (
     BASE_KEYS,
     BaseBackup,
     Checksums,
-    Contents,
+    Objects,
     Position,
     Start,
     Term,
-    decode_part,
+    decode_segment,
     index_of,
     prefetch,
     segment_name,
@@ -52,7 +52,7 @@ class Generation:
     others that were read.
     """
 
-    def __init__(self, contents: Contents, number: int, previous: Generation | None = None) -> None:
+    def __init__(self, contents: Objects, number: int, previous: Generation | None = None) -> None:
         """`previous`: the generation before it, if the caller asks for times."""
         self.contents = contents
         self.number = number
@@ -63,7 +63,7 @@ class Generation:
         self._prefix = f"{number:06}/"
 
     @classmethod
-    def all(cls, contents: Contents, numbers: Iterable[int] | None = None) -> list[Generation]:
+    def all(cls, contents: Objects, numbers: Iterable[int] | None = None) -> list[Generation]:
         """Return the generations of an archive, or those with these `numbers`, in order."""
         generations: list[Generation] = []
         for number in contents.generations() if numbers is None else numbers:
@@ -71,7 +71,7 @@ class Generation:
         return generations
 
     @classmethod
-    def newest(cls, contents: Contents) -> Generation | None:
+    def newest(cls, contents: Objects) -> Generation | None:
         """Return the last generation, listed or not; WrongKey if the key does not fit it."""
         numbers = contents.generations()
         while contents.is_begun(following := max(numbers, default=0) + 1):
@@ -121,7 +121,7 @@ class Generation:
     def _intact_segments(self, names: Iterable[str]) -> Iterator[PackedSegment]:
         for name in names:
             try:
-                yield decode_part(name, self.get(name))
+                yield decode_segment(name, self.get(name))
             except FileDamaged as error:
                 self._skip(name, error)
 
@@ -228,7 +228,7 @@ class Generation:
         for name, content in zip(names, prefetch(self.get, names), strict=True):
             if index_of(name) > last + 1:
                 raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
-            segment = decode_part(name, content)
+            segment = decode_segment(name, content)
             last, following = max(last, segment.last), segment.last + 1
             yield segment
         yield from self._unlisted(following)
@@ -239,7 +239,7 @@ class Generation:
     def _unlisted(self, first: int) -> Iterator[PackedSegment]:
         """Read the segments from entry `first` on by their names; some stores list them late."""
         while (content := self.contents.find(name := segment_name(self.number, first))) is not None:
-            segment = decode_part(name, content)
+            segment = decode_segment(name, content)
             first = segment.last + 1
             yield segment
 

@@ -20,11 +20,11 @@ from dqlite_node.archive.checked_builder import CheckedBuilder
 from dqlite_node.archive.database_builder import Builder, Period, Reached
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.directory.state_files import BASE, BASE_AND_LOG, HISTORY
 from dqlite_node.data.history.clock_jumps import Tick, Timeline, jumps_in
-from dqlite_node.data.history.log_scan import WholeLog, lost_entries
+from dqlite_node.data.history.log_scan import LogScan, lost_entries
 from dqlite_node.data.history.retention import LANDMARKS, REMOVED, UNDO
 from dqlite_node.data.history.store import CLOCK, LIMIT, WITH_SUMS, clock_of, landmarks
 from dqlite_node.data.history.undo_pages import LostPages, read_undo
@@ -62,7 +62,7 @@ class _UndoFile(NamedTuple):
 class _State(NamedTuple):
     """A restored checkpoint, from which the log leads to any timestamp from `since` on."""
 
-    checkpoint: Mark
+    checkpoint: CheckpointRecord
     since: int
 
 
@@ -138,7 +138,7 @@ class MemberHistory:
         except FileDamaged as damage:
             return damage
         builder.begin(checkpoint.databases, Reached(checkpoint.transaction, checkpoint.at))
-        log, is_at_end = WholeLog(self._files, checkpoint.index), False
+        log, is_at_end = LogScan(self._files, checkpoint.index), False
         try:
             is_at_end = all(checked.apply(each, until) for each in log)
         except FileDamaged as damage:
@@ -157,10 +157,10 @@ class MemberHistory:
             return damage
         return None
 
-    def _begin(self, until: int, checked: CheckedBuilder, *, from_oldest: bool) -> Mark:
+    def _begin(self, until: int, checked: CheckedBuilder, *, from_oldest: bool) -> CheckpointRecord:
         """Restore the newest checkpoint before `until`, or the oldest."""
         if from_oldest and self._begins_before(until):
-            return Mark()
+            return CheckpointRecord()
         start = None
         for state in self._states(checked):
             start = state.checkpoint if state.since <= until else None
@@ -171,7 +171,7 @@ class MemberHistory:
         if not self._begins_before(until):
             raise next(iter(self._lost_files(undo_only=True)), None) or self._too_old()
         checked.restart()
-        return Mark()
+        return CheckpointRecord()
 
     def _begins_before(self, until: int) -> bool:
         """Whether the log still has its first entry, so that a restore can begin without files."""
@@ -180,15 +180,15 @@ class MemberHistory:
 
     def _states(self, checked: CheckedBuilder) -> Iterator[_State]:
         """Copy the files, then undo one checkpoint at a time; yield each state, newest first."""
-        first = read_mark(self._files)
-        for name, number in first.places.items():
+        first = read_checkpoint(self._files)
+        for name, number in first.file_numbers.items():
             self._load(name, number, checked)
-        state = read_mark(self._files)
+        state = read_checkpoint(self._files)
         # The log has the pages that the member overwrote during the copy.
         yield _State(first, state.at if state.begun == state.index else NEWEST)
         for undo in self._undo_chain(state, self._files.names()):
             later, state = state, self._undo(undo.name, checked)
-            for name in later.places.keys() - state.places.keys():  # created since
+            for name in later.file_numbers.keys() - state.file_numbers.keys():  # created since
                 checked.remove(name)
             if undo.first <= first.index:
                 yield _State(state, state.at)
@@ -197,18 +197,18 @@ class MemberHistory:
         file = f"{BASE}/{number}"
         with suppress(FileNotFoundError):
             return checked.load(file, database)
-        now = read_mark(self._files)
+        now = read_checkpoint(self._files)
         checked.remove(database)
-        if now.begun == now.index and now.places.get(database) == number:
+        if now.begun == now.index and now.file_numbers.get(database) == number:
             try:  # it may have been removed and created again
                 return checked.load(file, database)
             except FileNotFoundError:
-                if read_mark(self._files) == now:
+                if read_checkpoint(self._files) == now:
                     raise self._files.damaged(file, "it is missing") from None
         # It was removed meanwhile, which an undo file and the log have.
         return checked.note_wrong(file, database, [1])
 
-    def _undo(self, undo: str, checked: CheckedBuilder) -> Mark:
+    def _undo(self, undo: str, checked: CheckedBuilder) -> CheckpointRecord:
         """Apply an undo file; return the checkpoint record that it leads back to."""
         meta, pages = read_undo(self._files, undo)
         for name, file in meta.get(REMOVED, {}).items():
@@ -225,7 +225,7 @@ class MemberHistory:
                 checked.note_lost(undo, *each)
             else:
                 checked.write(each)
-        return Mark.of(meta["mark"])
+        return CheckpointRecord.of(meta["mark"])
 
     def _limit(self) -> str:
         """Return why the member has deleted older files; "" if it has recorded no reason."""
@@ -250,7 +250,7 @@ class MemberHistory:
             with suppress(FileNotFoundError):  # the oldest files are deleted now and then
                 for checkpoint, since in self._states(checked):
                     if since == checkpoint.at:
-                        checked.check(checkpoint.places)
+                        checked.check(checkpoint.file_numbers)
             for first, last, _ in all_segments(self._files.names()).closed:
                 with suppress(LogCut):
                     self._read_segment(first, last)
@@ -313,7 +313,7 @@ class MemberHistory:
             after = max(kept) if kept and known else self._first_entry(names) - 1
             with suppress(LogCut):  # it was compacted meanwhile
                 return self._scan_log(after, known)
-        return self._scan_log(read_mark(self._files).index, known)
+        return self._scan_log(read_checkpoint(self._files).index, known)
 
     def _scan_log(
         self, last: int, known: PackedSegment | None
@@ -322,7 +322,7 @@ class MemberHistory:
         jumps, tick = clock_of(known)
         if known.last < last:  # an earlier release has kept the log since then
             tick = Tick()
-        log, notable = WholeLog(self._files, last), list[Landmark]()
+        log, notable = LogScan(self._files, last), list[Landmark]()
         while True:
             with self._skip_damage():
                 for transactions in log:
@@ -339,10 +339,10 @@ class MemberHistory:
         with self._skip_damage():
             if (first := self._first_transaction()) and first.at:
                 return first.at
-        state = read_mark(self._files)
+        state = read_checkpoint(self._files)
         for undo in reversed(self._undo_chain(state, names)):
             with suppress(FileNotFoundError), self._skip_damage():
-                return Mark.of(read_undo(self._files, undo.name)[0]["mark"]).at
+                return CheckpointRecord.of(read_undo(self._files, undo.name)[0]["mark"]).at
         return state.at
 
     # --- the files --------------------------------------------------------------------------------
@@ -356,9 +356,9 @@ class MemberHistory:
 
     def _first_entry(self, names: Mapping[str, int]) -> int:
         closed = all_segments(names).closed
-        return closed[0].first if closed else read_mark(self._files).index + 1
+        return closed[0].first if closed else read_checkpoint(self._files).index + 1
 
-    def _undo_chain(self, state: Mark, names: Mapping[str, int]) -> list[_UndoFile]:
+    def _undo_chain(self, state: CheckpointRecord, names: Mapping[str, int]) -> list[_UndoFile]:
         """Return the undo files from `state` back to the start of the log, newest first."""
         entry, first, chain = state.begun, self._first_entry(names), []
         for undo in sorted(_undo_files(names), reverse=True):

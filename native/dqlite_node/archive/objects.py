@@ -36,7 +36,7 @@ from typing import Any, NamedTuple
 
 from dqlite_node.archive.store import FolderStore, open_store
 from dqlite_node.data.history.clock_jumps import Jump
-from dqlite_node.data.log.packed_segment import Landmark, PackedSegment, Seal
+from dqlite_node.data.log.packed_segment import Codec, Landmark, PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
 
 PREFETCH_COUNT = 16  #: objects that are fetched concurrently, if they are small
@@ -187,7 +187,7 @@ class BaseBackup:
     segments: int
 
 
-class Contents:
+class Objects:
     """The objects of one archive. Methods raise ArchiveError if the store fails."""
 
     def __init__(
@@ -199,18 +199,18 @@ class Contents:
         """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`."""
         self.location = location
         self.key_file, self._timeout = key_file, timeout
-        self.codec = Seal(key_file)
+        self.codec = Codec(key_file)
         self.store = open_store(location, timeout)
-        self._branches: dict[str, Contents] = {}
+        self._branches: dict[str, Objects] = {}
 
     def location_of(self, branch: str) -> str:
         """Return what names one of its branches on a command line."""
         return f"{self.location.rstrip('/')}/{branch}"
 
-    def branch(self, name: str) -> Contents:
+    def branch(self, name: str) -> Objects:
         """Open one of its branches."""
         if name != MAIN and name not in self._branches:
-            self._branches[name] = Contents(self.location_of(name), self.key_file, self._timeout)
+            self._branches[name] = Objects(self.location_of(name), self.key_file, self._timeout)
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
@@ -357,7 +357,7 @@ def index_of(name: str) -> int:
     return int(PurePosixPath(name).name)
 
 
-def decode_part(name: str, content: bytes) -> PackedSegment:
+def decode_segment(name: str, content: bytes) -> PackedSegment:
     """Read the content of a segment; FileDamaged if it belongs under another name."""
     segment = PackedSegment.decode(content)
     if segment.first != index_of(name):

@@ -20,7 +20,7 @@ from dqlite_node.archive.branches import (
 )
 from dqlite_node.archive.database_builder import Builder, Period
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import MAIN, BaseBackup, Contents, Previous, segment_name
+from dqlite_node.archive.objects import MAIN, BaseBackup, Objects, Previous, segment_name
 from dqlite_node.archive.owner import source_of
 from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
@@ -35,7 +35,7 @@ _TAKEOVER = "the next cluster was not archived before it took the archive over"
 _log = get_logger("dqlite_node")
 
 
-class Archive(Contents):
+class Archive(Objects):
     """One archive. Methods raise ArchiveError if the store fails, or if something is damaged."""
 
     def __init__(
@@ -44,7 +44,7 @@ class Archive(Contents):
         key_file: str | PathLike[str] | None = None,
         timeout: float | None = None,
     ) -> None:
-        """See `Contents`; `location` may also name a branch."""
+        """See `Objects`; `location` may also name a branch."""
         parent, branch = split_location(location)
         self._is_main_only = branch == MAIN
         super().__init__(parent if self._is_main_only else location, key_file, timeout)

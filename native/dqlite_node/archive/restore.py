@@ -12,9 +12,9 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup import source_member
-from dqlite_dbapi.backup.snapshot import beside
+from dqlite_dbapi.backup.snapshot import staging_sink
 from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, best_first, difference_warning
-from dqlite_dbapi.network.connection_cache import KeptConnections
+from dqlite_dbapi.network.connection_cache import ConnectionCache
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.profile import Profile
@@ -30,8 +30,8 @@ from dqlite_node.archive.restore_files import RestoreFiles
 from dqlite_node.archive.restore_points import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.copy_status import read_finding
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.copy_status import read_copy_status
 from dqlite_node.data.directory.contents import Identity, generate_id, has_log, read_identity
 from dqlite_node.data.directory.restore_flag import restoring
 from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
@@ -100,7 +100,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         is_member = "://" not in source and (has_log(folder) or (folder / INFO_FILE).exists())
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
-    with closing(KeptConnections()) as kept, closing(_RestoreClient(source, kept)) as client:
+    with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
         client.wait_for_serving_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
@@ -141,7 +141,7 @@ def _is_secured(cluster: Options, access: str) -> bool:
 
 
 def _directory_history(folder: Path) -> MemberHistory:
-    state = read_finding(folder).state
+    state = read_copy_status(folder).state
     warnings = [difference_warning(state, str(folder)), rescue_warning(folder)]
     with suppress(NodeError):  # a restore can do without that file
         if (own := read_identity(folder)) and own.role == Role.SPARE:
@@ -227,7 +227,7 @@ def restore_file(
         return name not in _INTERNAL and database in (None, name)
 
     def restore(history: History) -> Restored:
-        with beside(target.absolute()) as staged:
+        with staging_sink(target.absolute()) as staged:
             with closing(RestoreFiles(staged.path.parent, is_wanted)) as files:
                 builder = _build(history, until, files, verify=verify)
             files.paths[_chosen(builder, database)].rename(staged.path)
@@ -292,7 +292,7 @@ def _restore_all(
     identity = Identity(generate_id(), address, int(Role.VOTER))
     last = max(builder.reached.entry, 1)
     listed = encode_members([NodeInfo(identity.id, address, int(Role.VOTER), False)]).hex()
-    record = Mark(last, _FIRST_TERM, last, last, listed, tuple(names), *builder.reached)
+    record = CheckpointRecord(last, _FIRST_TERM, last, last, listed, tuple(names), *builder.reached)
     write_file(base / "mark", record.to_json())
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     origin = restored_origin(identity, own).with_sources(source)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dqlite_dbapi.util.times import show_moment
+from dqlite_dbapi.util.times import format_time
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError
@@ -25,7 +25,7 @@ class Stamp(int):
 def show_stamp(timeline: Timeline, timestamp: int) -> str:
     """Return what `restore --at` needs for a timestamp: its time, unless that is ambiguous."""
     wall_time = timeline.name(timestamp, now())
-    return str(Stamp(timestamp)) if wall_time is None else show_moment(wall_time / 1e6)
+    return str(Stamp(timestamp)) if wall_time is None else format_time(wall_time / 1e6)
 
 
 def duration(microseconds: int) -> str:

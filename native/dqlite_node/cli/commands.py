@@ -29,7 +29,7 @@ from dqlite_node.errors import ArchiveError, NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.node import Node
-from dqlite_node.process.child import take
+from dqlite_node.process.child import dequeue
 
 CANNOT_START, ENDED, KILLED = 1, 3, 4
 POLL_INTERVAL = 0.1
@@ -202,7 +202,7 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
     A member that waits for its cluster counts as started: the next machine may wait for that.
     """
     has_started, reported = False, ""
-    while (number := take(signals, POLL_INTERVAL)) in (None, signal.SIGHUP):
+    while (number := dequeue(signals, POLL_INTERVAL)) in (None, signal.SIGHUP):
         if number is not None:
             with suppress(NodeNotRunningError):  # it will read them when it starts again
                 app.node.reload_tls()
@@ -308,12 +308,12 @@ def assign_archive(location: str, member_id: int, key: str | None) -> None:
     After a fork, `dqlite-py history` shows this command for each branch.
     """
     from dqlite_node.archive.branches import split_location
-    from dqlite_node.archive.objects import Contents
+    from dqlite_node.archive.objects import Objects
     from dqlite_node.archive.owner import assign
 
     try:
         location, branch = split_location(location)
-        is_done = assign(Contents(location, key), member_id, branch)
+        is_done = assign(Objects(location, key), member_id, branch)
     except ArchiveError as error:
         raise click.ClickException(printable(str(error), "\n")) from error
     if is_done:

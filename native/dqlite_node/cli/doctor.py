@@ -213,7 +213,7 @@ def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
     from dqlite_node.data.directory import contents
     from dqlite_node.data.directory.secured_flag import is_secured
-    from dqlite_node.data.directory.state_files import ASIDE
+    from dqlite_node.data.directory.state_files import QUARANTINE
 
     data_dir, path = path, member_folder(path)
     if not path.is_dir():
@@ -229,10 +229,10 @@ def directory(path: Path) -> Iterator[Fact]:
     yield Fact("free on disk", free, low)
     many = "many log segments: see the member's log for the reason" if count > _MANY_FILES else ""
     yield Fact("files", f"{count}, {contents.folder_size(path) // _MIB} MiB", many)
-    older = [entry.stat().st_size for entry in path.glob(f"{ASIDE}/**/*") if entry.is_file()]
+    older = [entry.stat().st_size for entry in path.glob(f"{QUARANTINE}/**/*") if entry.is_file()]
     if older:
         advice = "data that the member had before it took a new copy: delete it if nobody needs it"
-        yield Fact(ASIDE, f"{sum(older) // _MIB} MiB", advice)
+        yield Fact(QUARANTINE, f"{sum(older) // _MIB} MiB", advice)
     if is_secured(path):
         yield Fact("secured", "a member with an address needs its secret or certificate")
     if problem := _start_problem(data_dir):

@@ -22,7 +22,7 @@ from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.cli.table_as_sql import table_text
-from dqlite_node.cli.time_format import NEWEST, parse_time, show_moment
+from dqlite_node.cli.time_format import NEWEST, format_time, parse_time
 
 if TYPE_CHECKING:
     from dqlite_node.archive.database_builder import Period
@@ -139,12 +139,12 @@ def _jumps(period: Period) -> Iterator[str]:
     timeline = period.timeline
     for before, after, error in timeline.wrong:
         if after > period.first:
-            first, last = (show_moment(timeline.time(each) / 1e6) for each in (before, after))
+            first, last = (format_time(timeline.time(each) / 1e6) for each in (before, after))
             how = f"{duration(error)} {'ahead' if error > 0 else 'behind'}"
             yield f"the leader's clock was {how} between {first} and {last}"
     for jump in timeline.open:
         if jump.at > period.first:
-            old, new = (show_moment(e / 1e6) for e in (jump.before + jump.old, jump.at + jump.new))
+            old, new = (format_time(e / 1e6) for e in (jump.before + jump.old, jump.at + jump.new))
             how = f"{'ahead' if jump.step > 0 else 'back'} by {duration(jump.step)}"
             yield f"the leader's clock jumped {how}: it showed {old}, and then {new}"
 
@@ -197,7 +197,7 @@ def restore_at(
             )
         address = "" if address is None else check_advertised(address)
         done = restore_member(source, target, address, until, key_file=key, verify=not no_verify)
-        say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
+        say(f"{target}: all databases, {done.size} bytes; last change {format_time(done.at)}")
         _print_position(done)
         if private:
             say("name this directory as `dir` in your URL")
@@ -212,7 +212,7 @@ def restore_at(
         done = restore_file(
             source, name, path, until, key_file=key, check=check, verify=not no_verify
         )
-        summary = f"{done.size} bytes; last change {show_moment(done.at)}"
+        summary = f"{done.size} bytes; last change {format_time(done.at)}"
         say(f"{target or 'read'}: {summary}", err=target is None)
         _print_position(done, err=target is None)
         if table is not None or sql is not None:

@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 
 import click
 
-from dqlite_dbapi.util.times import show_moment
+from dqlite_dbapi.util.times import format_time
 
-__all__ = ["NEWEST", "parse_time", "show_moment"]
+__all__ = ["NEWEST", "format_time", "parse_time"]
 
 _AGO = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|h|d)(?: ago)?")
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}

@@ -16,17 +16,17 @@ import yaml
 
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_node.data.directory.member_files import is_foreign
-from dqlite_node.data.directory.state_files import TAKERS_FILE
+from dqlite_node.data.directory.state_files import CHUNK_SUPPORT_FILE
 
 MAX_RECORDS = 200  #: those of members that are no longer listed go first
 
 
-class Takers:
+class ChunkSupport:
     """One member's records about all members, by id. The methods are thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         """Load the stored records. A damaged file counts as empty, since peers have them too."""
-        self._path = directory / TAKERS_FILE
+        self._path = directory / CHUNK_SUPPORT_FILE
         self._lock = threading.Lock()
         self._records: dict[int, int] = {}
         with suppress(OSError, ValueError, yaml.YAMLError):

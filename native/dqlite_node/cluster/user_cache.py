@@ -57,7 +57,7 @@ class UserCache:
         )
         try:
             revision, decoy, rows = json.loads(self._path.read_bytes())
-            accounts.take(UserTable(int(revision), str(decoy), [*map(tuple, rows)]))
+            accounts.set_users(UserTable(int(revision), str(decoy), [*map(tuple, rows)]))
         except FileNotFoundError:
             pass
         except (OSError, ValueError, TypeError) as error:
@@ -69,12 +69,12 @@ class UserCache:
         self._task.start()
 
     def _step(self) -> float:
-        table, lag, committed = self._accounts.table, libdqlite.lag(), libdqlite.committed()
+        table, lag, committed = self._accounts.table, libdqlite.lag(), libdqlite.commit_index()
         # A change of the users is a commit, of which a member that gets the log would know.
         if lag is None or lag > MAX_LAG or committed != self._read_at:
             table, self._read_at = self._read(), committed
         if table != self._accounts.table:
-            self._accounts.take(table)
+            self._accounts.set_users(table)
         self._accounts.confirm()
         if table != self._stored:
             with suppress(OSError):  # a full disk: the next step tries again

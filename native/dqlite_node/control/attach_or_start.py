@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node import channel
-from dqlite_node.channel import PREDECESSOR, Message
+from dqlite_node.channel import DETACH_TIMEOUT, Message
 from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.errors import NodeError, NodeStartError
 
@@ -57,13 +57,13 @@ def start_or_attach(
         if is_late:
             raise channel.in_use(hello["options"]["data_dir"])
         hello = {**hello, "inherited": process.answer.get("options", hello["inherited"])}
-        hello["has_waited"] = waited >= PREDECESSOR
+        hello["has_waited"] = waited >= DETACH_TIMEOUT
         time.sleep(RETRY_INTERVAL)
 
 
 def _wait(process: MemberProcess, hello: Message, timeout: float | None, started: float) -> None:
     """Wait until the member runs, or the channel has ended; NodeStartError."""
-    greeting_timeout = GREETING_TIMEOUT if hello["is_shared"] else PREDECESSOR
+    greeting_timeout = GREETING_TIMEOUT if hello["is_shared"] else DETACH_TIMEOUT
     is_limited = not process.is_child and (timeout is None or timeout > greeting_timeout)
     if is_limited and not process.is_greeted.wait(greeting_timeout):
         raise NodeStartError(

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import Facts, Message
+from dqlite_node.channel import MemberInfo, Message
 from dqlite_node.control import socket_routes, stop_at_exit
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.control.server_workers import is_worker
@@ -73,9 +73,9 @@ class MemberProcess:
         self._is_reaped, self._has_ended = threading.Event(), threading.Event()
 
     @property
-    def facts(self) -> Facts | None:
+    def facts(self) -> MemberInfo | None:
         """What the member has reported when it had started."""
-        return Facts(*self.state["facts"]) if "facts" in self.state else None
+        return MemberInfo(*self.state["facts"]) if "facts" in self.state else None
 
     @property
     def address(self) -> str | None:

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 from dqlite_dbapi.network.dialing import SocketFile, socket_files
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.data_directory import member_folder
-from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, Facts, Message
+from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, MemberInfo, Message
 from dqlite_node.errors import NodeStartError
 
 #: By address: the channels, each with the identity of its member's lock file.
@@ -21,7 +21,7 @@ def add(channel: socket.socket, directory: str, state: Message) -> None:
 
     A directory and its copy have the same address if two containers have them at the same path.
     """
-    address = Facts(*state["facts"]).address
+    address = MemberInfo(*state["facts"]).address
     is_by_file = os.fsdecode(channel.getpeername()).endswith(CHANNEL_SOCKET)
     known = _channels.setdefault(address, WeakKeyDictionary())
     has_copy = any(old.fileno() >= 0 and lock != state["lock"] for old, lock in list(known.items()))

@@ -9,7 +9,7 @@ from typing import Any
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, NoLeader
-from dqlite_dbapi.replica_reads import CopyReader
+from dqlite_dbapi.replica_reads import ReplicaReader
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.data.directory.contents import read_cluster
@@ -34,7 +34,7 @@ class SqlCalls:
         self._sql_lock = threading.RLock()
         self._database: str | None = None
         self._connections: dict[str, Connection[Row]] = {}
-        self._replica_readers: dict[str, CopyReader] = {}
+        self._replica_readers: dict[str, ReplicaReader] = {}
 
     @property
     def is_running(self) -> bool:
@@ -171,7 +171,7 @@ class SqlCalls:
         name = self._name()
         if name not in self._replica_readers:
             options = dqlite_dbapi.parse_options(self._addresses, name, **self.client_options)
-            self._replica_readers[name] = CopyReader(options, self.address)
+            self._replica_readers[name] = ReplicaReader(options, self.address)
         result = self._replica_readers[name].query(sql, params or (), staleness, self._sql_timeout)
         if result is None:
             return None

@@ -24,7 +24,7 @@ from dqlite_dbapi import NodeInfo, __version__
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Message, member_name
+from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, MemberInfo, Message, member_name
 from dqlite_node.control.attach_or_start import start_or_attach
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
@@ -343,7 +343,7 @@ class Supervisor:
         return member_name(self.address, self._data_dir)
 
     @property
-    def _facts(self) -> Facts | None:
+    def _facts(self) -> MemberInfo | None:
         self.follow_fork()
         process = self._process
         return process.facts if process is not None else None

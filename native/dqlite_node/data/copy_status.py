@@ -12,14 +12,14 @@ from typing import NamedTuple
 from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.data.directory.state_files import BASE
-from dqlite_node.data.resync_request import Replacement
+from dqlite_node.data.resync_request import ResyncRequest
 
 _FILE = f"{BASE}/finding"
 _FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
 _DEFAULTS = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
 
 
-class Finding(NamedTuple):
+class CopyStatus(NamedTuple):
     """What a member knows about its own copy.
 
     `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
@@ -32,7 +32,7 @@ class Finding(NamedTuple):
 
     trouble: str = ""
     is_withheld: bool = False
-    replacement: Replacement | None = None
+    replacement: ResyncRequest | None = None
     is_undecided: bool = False
     abstains: bool = False
     outvoted_in: tuple[str, ...] = ()
@@ -49,23 +49,23 @@ class Finding(NamedTuple):
         return self.profile.copy_state
 
 
-def read_finding(directory: Path) -> Finding:
+def read_copy_status(directory: Path) -> CopyStatus:
     """Return the stored status, without `replacement`, which only a new comparison may ask for."""
     try:
         values = _DEFAULTS | json.loads((directory / _FILE).read_bytes())
         flags = {name: bool(values[name]) for name in _FLAGS}
         outvoted = tuple(map(str, values["outvoted_in"]))
-        return Finding(str(values["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
+        return CopyStatus(str(values["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
     except FileNotFoundError:
-        return Finding()
+        return CopyStatus()
     except (OSError, ValueError, TypeError, KeyError):
-        return Finding(f"{directory / _FILE} cannot be read", abstains=True)
+        return CopyStatus(f"{directory / _FILE} cannot be read", abstains=True)
 
 
-def write_finding(directory: Path, status: Finding) -> None:
+def write_copy_status(directory: Path, status: CopyStatus) -> None:
     """Write the file, or remove it if `status` is empty; that is on disk when this returns."""
     path = directory / _FILE
-    if status != Finding():
+    if status != CopyStatus():
         path.parent.mkdir(mode=0o700, exist_ok=True)
         fields = {name: getattr(status, name) for name in ("trouble", "outvoted_in", *_FLAGS)}
         write_file(path, json.dumps(fields).encode())

@@ -19,12 +19,12 @@ import yaml
 from dqlite_dbapi.nodestore import write_yaml, yaml_problem
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
-from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.directory.contents import Identity, read_cluster, read_identity
 from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign
 from dqlite_node.data.directory.state_files import ORIGIN_FILE, REPLACED_FILE
 from dqlite_node.data.history.clock_jumps import Tick, jumps_in
-from dqlite_node.data.history.log_scan import WholeLog
+from dqlite_node.data.history.log_scan import LogScan
 from dqlite_node.data.log.reader import Files
 from dqlite_node.errors import ArchiveError, NodeStartError
 
@@ -158,9 +158,9 @@ def last_tick(files: Files) -> Tick:
     """Return the timestamp of a member's last intact transaction; it is 0 if none has one."""
     tick = Tick()
     with suppress(ArchiveError):
-        checkpoint = read_mark(files)
+        checkpoint = read_checkpoint(files)
         tick = Tick(checkpoint.at)
-        for transactions in WholeLog(files, checkpoint.index):
+        for transactions in LogScan(files, checkpoint.index):
             tick = jumps_in(transactions, tick)[1]
     return tick
 

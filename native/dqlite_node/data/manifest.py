@@ -24,7 +24,7 @@ from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.wire.log import VERSION_SIZE, Segments, is_open_segment
-from dqlite_node.data.base.reader import COMMITTED, read_committed, read_mark
+from dqlite_node.data.base.reader import COMMITTED, read_checkpoint, read_committed
 from dqlite_node.data.directory.contents import data_files
 from dqlite_node.data.directory.secured_flag import mark_secured
 from dqlite_node.data.directory.state_files import (
@@ -95,7 +95,7 @@ def open_for_changes(directory: Path) -> None:
         (directory / name).unlink()
     if not _states(directory):  # if 0.2.0 has restored it, only its users show that it was secured
         with suppress(ArchiveError, OSError):  # the record's next reader reports damage
-            if USERS_DATABASE in read_mark(LocalFiles(directory)).databases:
+            if USERS_DATABASE in read_checkpoint(LocalFiles(directory)).databases:
                 mark_secured(directory)
     note_change(directory)
     with suppress(OSError):  # not removed: a copy of this state has to replace other manifests
@@ -175,7 +175,7 @@ def check_not_mixed(directory: Path) -> list[str]:
         raise _mixed_error(directory, [])
     if not states:
         with suppress(ArchiveError, OSError):  # the record's next reader reports damage
-            stale += stale_closed_segments(names, read_mark(LocalFiles(directory)).index)
+            stale += stale_closed_segments(names, read_checkpoint(LocalFiles(directory)).index)
     return stale
 
 

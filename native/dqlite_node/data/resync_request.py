@@ -19,7 +19,7 @@ _FILE = f"{BASE}/replace"
 
 
 @dataclass(frozen=True)
-class Replacement:
+class ResyncRequest:
     """A request to replace the member's copy; `reason` is a sentence.
 
     `sources`: if its copy differs from a majority, the addresses of the members whose copies were
@@ -35,38 +35,38 @@ class Replacement:
         return bool(self.sources)
 
 
-def read_replacement(directory: Path) -> Replacement | None:
+def read_resync(directory: Path) -> ResyncRequest | None:
     """Return the stored request; None if there is none."""
     try:
         values = json.loads((directory / _FILE).read_bytes())
-        return Replacement(str(values["reason"]), tuple(map(str, values["sources"])))
+        return ResyncRequest(str(values["reason"]), tuple(map(str, values["sources"])))
     except FileNotFoundError:
         return None
     except (ValueError, TypeError, KeyError):
-        return Replacement(f"{directory / _FILE} is damaged")
+        return ResyncRequest(f"{directory / _FILE} is damaged")
 
 
-def damaged_mark(directory: Path) -> Replacement | None:
+def resync_for_bad_record(directory: Path) -> ResyncRequest | None:
     """Return a request if the checkpoint record is damaged, and a resync can repair that.
 
     It cannot without a closed segment: then only the record shows what the member has acknowledged.
     """
     try:
-        Base(directory).mark  # noqa: B018
+        Base(directory).checkpoint  # noqa: B018
     except NodeStartError as error:
-        return Replacement(error.message) if closed_segments(directory) else None
+        return ResyncRequest(error.message) if closed_segments(directory) else None
     except OSError:  # may be temporary; the start reports it
         return None
     return None
 
 
-def write_replacement(directory: Path, request: Replacement) -> None:
+def write_resync(directory: Path, request: ResyncRequest) -> None:
     """Write the file; it is on disk when this returns."""
     (directory / _FILE).parent.mkdir(mode=0o700, exist_ok=True)
     write_file(directory / _FILE, json.dumps(asdict(request)).encode())
 
 
-def forget_replacement(directory: Path) -> None:
+def clear_resync(directory: Path) -> None:
     """Delete the request, so that the member starts with the data that it has."""
     if (directory / _FILE).exists():
         clear_flag(directory / _FILE)

@@ -110,7 +110,7 @@ class Accounts:
             state = "is open to everybody" if self.is_open else "is secured"
             _log.info("member %s has reloaded its secret, and %s", self._address, state)
 
-    def take(self, table: UserTable) -> None:
+    def set_users(self, table: UserTable) -> None:
         """Replace the users. Rows that cannot be read, as of a later release, admit nobody."""
         self._users = dict(_accounts(table.rows))
         self.on_change()

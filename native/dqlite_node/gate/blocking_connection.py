@@ -10,7 +10,7 @@ from dqlite_dbapi.network.sockets import shut
 from dqlite_dbapi.network.tunnel import Tunnel
 
 
-class Blocking:
+class BlockingConnection:
     """Behaves like a socket for the decrypted bytes. Any thread may call `abort`."""
 
     problem = ""  #: as of `NativeConnection`; the stub server reports none
@@ -26,12 +26,12 @@ class Blocking:
         if (tunnel := self._tunnel) is None:
             return plain or self._raw.recv(size)
         while not plain and not tunnel.has_ended and (chunk := self._raw.recv(size)):
-            plain = tunnel.unseal(chunk)
+            plain = tunnel.decrypt(chunk)
         return plain
 
     def sendall(self, plain: bytes) -> None:
         """Send all bytes."""
-        self._raw.sendall(self._tunnel.seal(plain) if self._tunnel else plain)
+        self._raw.sendall(self._tunnel.encrypt(plain) if self._tunnel else plain)
 
     def close(self) -> None:
         """Send `close_notify` if that needs no waiting, and close the socket."""
@@ -40,7 +40,7 @@ class Blocking:
                 self._tunnel.tls.unwrap()
             with suppress(OSError):
                 self._raw.setblocking(False)
-                self._raw.send(self._tunnel.seal())
+                self._raw.send(self._tunnel.encrypt())
         with self._closing:
             self._raw.close()
 

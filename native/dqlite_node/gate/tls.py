@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from dqlite_dbapi import Error, tls_context
 from dqlite_dbapi.network.tunnel import Tunnel
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.tls import PairFiles
+from dqlite_dbapi.tls import PemFiles
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.x509 import Link, verified_chain
 from dqlite_node.errors import NodeError, NodeStartError
@@ -252,17 +252,17 @@ def connected_pair(
 ) -> tuple[Tunnel, Tunnel]:
     """Do a handshake in memory; returns the client's side and the server's."""
     pair = Tunnel(client, name), Tunnel(server, is_server=True)
-    flows = {side: side.shake_hands() for side in pair}
+    flows = {side: side.handshake() for side in pair}
     message = b"".join(next(flow) for flow in flows.values())  # only the client has one
     for side in pair[::-1] * _MAX_ROUNDS:
         if side not in flows:
-            side.unseal(message)  # session tickets
+            side.decrypt(message)  # session tickets
             return pair
         try:
             message = flows[side].send(message)
         except StopIteration:
             del flows[side]
-            message = side.seal()
+            message = side.encrypt()
     raise ValueError("a test handshake with itself did not finish")
 
 
@@ -274,8 +274,8 @@ class Keyring:
         self.files = files
         self._load = partial(load, files, address, has_logins=has_logins)
         self._address = address
-        self._watched = PairFiles(files.ca, files.cert, files.key, None)
-        self._versions = self._watched.stamps()
+        self._watched = PemFiles(files.ca, files.cert, files.key, None)
+        self._versions = self._watched.versions()
         self._problem = ""  # with the newest files
         self._warned = 0.0  # when `warn_of_expiry` last logged
         self.current = self._load()
@@ -291,7 +291,7 @@ class Keyring:
 
         They are tried again: their permissions may be set later, or they may not be valid yet.
         """
-        versions = self._watched.stamps()
+        versions = self._watched.versions()
         if versions == self._versions and not always and not self._problem:
             return
         try:
@@ -301,7 +301,7 @@ class Keyring:
                 _log.error("member %s keeps its old certificate: %s", self._address, error.message)
             self._problem = error.message
         else:
-            if self._watched.stamps() != versions:  # half a file may lack an authority
+            if self._watched.versions() != versions:  # half a file may lack an authority
                 return
             self.current = loaded
             self._versions, self._problem, self._warned = versions, "", 0.0

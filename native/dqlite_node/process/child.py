@@ -52,7 +52,7 @@ SIGNAL_CHECK = 1.0  #: seconds; a signal for another thread does not wake the ma
 _log = get_logger("dqlite_node")
 
 
-def take(commands: queue.SimpleQueue[T], timeout: float) -> T | None:
+def dequeue(commands: queue.SimpleQueue[T], timeout: float) -> T | None:
     """Return the next command, or None on timeout. A signal handler may queue one at any time."""
     # Before CPython 3.13 the first `get` with a timeout waits for ever if it begins after that
     # time, as can happen on a busy machine. A `get_nowait` before it prevents that.
@@ -78,7 +78,7 @@ def _lock(directory: Path) -> DirectoryLock | None:
     """Lock the directory; None if another member won the race, and the starter can attach to it."""
     prepare_directory(directory)
     check_restore_finished(directory)
-    deadline = time.monotonic() + channel.PREDECESSOR
+    deadline = time.monotonic() + channel.DETACH_TIMEOUT
     try:
         while True:
             try:
@@ -152,7 +152,7 @@ def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
         account.chown_files()
         attachments.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
-        while (command := take(attachments.commands, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
+        while (command := dequeue(attachments.commands, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
             if command == RELOAD:
                 member.reload_tls()
             elif command == PREPARE:

@@ -14,8 +14,8 @@ from dqlite_node.data.directory.contents import (
     check_damage,
     check_has_identity,
     damage_hint,
-    finish_putting_aside,
-    is_putting_aside,
+    finish_quarantine,
+    is_quarantining,
     read_cluster,
     read_identity,
 )
@@ -23,16 +23,16 @@ from dqlite_node.data.directory.file_errors import damaged
 from dqlite_node.data.directory.member_files import check_reserved_names
 from dqlite_node.data.directory.restore_flag import check_restore_finished
 from dqlite_node.data.directory.secured_flag import check_not_secured
-from dqlite_node.data.directory.state_files import FOUNDING_FILE
+from dqlite_node.data.directory.state_files import BOOTSTRAP_FILE
 from dqlite_node.data.directory.subfolder import find_folder
-from dqlite_node.data.history.log_scan import WholeLog
+from dqlite_node.data.history.log_scan import LogScan
 from dqlite_node.data.lineage import read_origin, read_successor
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.segments import METADATA, closed_segments, read_metadata, read_segment
 from dqlite_node.data.log.snapshots import newest_snapshot
 from dqlite_node.data.manifest import check_not_mixed, open_for_changes
-from dqlite_node.data.offline.bootstrap import undo_founding
-from dqlite_node.data.offline.install_copy import finish_exchange, is_unfinished
+from dqlite_node.data.offline.bootstrap import undo_bootstrap
+from dqlite_node.data.offline.install_copy import finish_install, is_unfinished
 from dqlite_node.data.offline.merge_segments import merge_segments
 from dqlite_node.errors import ArchiveError, NodeStartError
 from dqlite_node.settings import Settings
@@ -62,11 +62,11 @@ def open_directory(settings: Settings) -> None:
     open_for_changes(directory)
     if settings.address and not settings.is_secured:  # a private member serves only the owner
         check_not_secured(directory, settings.address)
-    finish_putting_aside(directory)
+    finish_quarantine(directory)
     if not settings.auto_recovery:
         check_damage(directory)
-    undo_founding(directory)
-    finish_exchange(directory)
+    undo_bootstrap(directory)
+    finish_install(directory)
     merge_segments(directory)
 
 
@@ -78,18 +78,18 @@ def check_directory(directory: Path) -> None:
     folder = find_folder(directory)
     _check_state_files(folder)
     outdated = check_not_mixed(folder)
-    if is_putting_aside(folder) or is_unfinished(folder) or (folder / FOUNDING_FILE).exists():
+    if is_quarantining(folder) or is_unfinished(folder) or (folder / BOOTSTRAP_FILE).exists():
         return  # the start replaces the data
     check_damage(folder)
     check_has_identity(folder)
     _check_metadata(folder)
     base = Base(folder)
-    record, (snapshot, _) = base.mark, newest_snapshot(folder) or (0, None)
+    record, (snapshot, _) = base.checkpoint, newest_snapshot(folder) or (0, None)
     if max(record.begun, snapshot) <= record.index:  # otherwise the start writes pages again
         damage = next(compare_at_start(base), None)
-        if damage and base.mark == record:  # a running member updates it before any page
+        if damage and base.checkpoint == record:  # a running member updates it before any page
             raise NodeStartError(str(damage), hint=damage.hint)
-    _check_log(folder, max(base.mark.index, snapshot), outdated)
+    _check_log(folder, max(base.checkpoint.index, snapshot), outdated)
 
 
 def _check_state_files(directory: Path) -> None:
@@ -112,7 +112,7 @@ def _check_metadata(directory: Path) -> None:
 def _check_log(directory: Path, saved: int, outdated: list[str]) -> None:
     """Read the log, which has to be complete after the entry `saved`."""
     try:
-        deque(WholeLog(LocalFiles(directory, outdated), saved), maxlen=0)
+        deque(LogScan(LocalFiles(directory, outdated), saved), maxlen=0)
     except ArchiveError as error:
         raise NodeStartError(error.message, hint=damage_hint(directory)) from error
     for segment in closed_segments(directory):

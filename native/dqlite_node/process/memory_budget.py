@@ -16,7 +16,7 @@ from dqlite_node.settings import MIN_CACHE, Settings
 KIB, MIB = 2**10, 2**20
 #: Gives `cache_size` to each member that is started without that option.
 CACHE_VARIABLE = "DQLITE_CACHE_SIZE"
-BESIDE_CACHE = 150 * 10**6  #: bytes that a member needs at most for all but its cache
+MAX_OVERHEAD = 150 * 10**6  #: bytes that a member needs at most for all but its cache
 MAX_DEFAULT_CACHE = 2**30
 DISK_THREADS = 4  #: threads of the pool that never run a statement
 STACK = 8 * MIB  #: of each thread of the pool; the limits of a process count it, used or not
@@ -36,7 +36,7 @@ class Budget(NamedTuple):
 def divide(total: int, cache_size: int | None, statement_memory: int | None) -> Budget:
     """Divide `total` bytes as the options say; NodeError if the cache cannot fit."""
     default = max(min(int(total * CACHE_SHARE), MAX_DEFAULT_CACHE) // MIB * MIB, MIN_CACHE)
-    limit = max(total - BESIDE_CACHE, default)
+    limit = max(total - MAX_OVERHEAD, default)
     size = cache_size or _cache_of_environment() or default
     if size > limit:
         raise NodeError(
@@ -46,7 +46,7 @@ def divide(total: int, cache_size: int | None, statement_memory: int | None) -> 
             f" {default // MIB:,} MiB; or raise the member's limit (MemoryMax,"
             " ulimit -d, ulimit -v)",
         )
-    for_data = min(int(total * DATA_SHARE), total - BESIDE_CACHE)
+    for_data = min(int(total * DATA_SHARE), total - MAX_OVERHEAD)
     statements = max(for_data - size, int(total * CACHE_SHARE))
     return Budget(size, statement_memory or int(total * STATEMENT_SHARE), statements)
 

@@ -13,7 +13,7 @@ from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
 from dqlite_node.binding.tunnels import tls_method
-from dqlite_node.cluster.chunk_support import Takers
+from dqlite_node.cluster.chunk_support import ChunkSupport
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership.fencing import Answers, Fencing
 from dqlite_node.cluster.membership.shared_settings import (
@@ -22,7 +22,7 @@ from dqlite_node.cluster.membership.shared_settings import (
     wanted_voters,
     without_credentials,
 )
-from dqlite_node.data.copy_status import Finding
+from dqlite_node.data.copy_status import CopyStatus
 from dqlite_node.data.directory.contents import MIB, DiskSpace, folder_size
 from dqlite_node.data.directory.state_files import HISTORY
 from dqlite_node.gate.accounts import Accounts
@@ -73,12 +73,12 @@ class PeerProfiles:
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
         self._is_replacing = self._is_bootstrapping = False
         self._is_unchecked = self._refuses_clients = False
-        self._status = Finding()
+        self._status = CopyStatus()
         self.conflict = ""  #: which listed addresses serve another cluster, and what to do
         self._logged: dict[str, str] = {}
         self._trouble = self._warning = ""
         self._publish_lock = threading.Lock()  # or an older profile could replace a newer one
-        self._support = Takers(Path(settings.data_dir))
+        self._support = ChunkSupport(Path(settings.data_dir))
         self._support.observe(member_id, is_supported=True)
         self._synced: dict[int, bool] = {}  # the chunk support that libdqlite knows
         self._sync_lock = threading.Lock()
@@ -140,7 +140,9 @@ class PeerProfiles:
         self._is_replacing = is_replacing
         self.publish()
 
-    def set_copy_status(self, status: Finding, is_unchecked: bool, refuses_clients: bool) -> None:
+    def set_copy_status(
+        self, status: CopyStatus, is_unchecked: bool, refuses_clients: bool
+    ) -> None:
         """Publish the status of this member's copy, for peers that copy or compare it."""
         state = status, is_unchecked, refuses_clients
         if state != (self._status, self._is_unchecked, self._refuses_clients):
@@ -158,7 +160,7 @@ class PeerProfiles:
     def set_bootstrapping(self, is_bootstrapping: bool) -> None:
         """Block or admit applications during the bootstrap, and publish that in the profile."""
         if is_bootstrapping != self._is_bootstrapping:
-            libdqlite.set_founding(is_bootstrapping)
+            libdqlite.set_bootstrapping(is_bootstrapping)
             self._is_bootstrapping = is_bootstrapping
             if self._shared:
                 self.publish()
@@ -168,14 +170,14 @@ class PeerProfiles:
         if not self._shared:  # libdqlite has not run
             return
         # The history counts as free space, since it is deleted as the disk fills.
-        libdqlite.note_room(space.free, space.limit - self._history_size(space.free))
+        libdqlite.set_free_space(space.free, space.limit - self._history_size(space.free))
         before, self._last_access = self._last_access, (self._access(), tls_method())
         if self._sync_support() or self._last_access != before:
             self.publish()
         with suppress(OSError):  # a full disk: the next call tries again
             self._support.store(self._members.ids)
         unknown = {each.address for each in self._members.members if each.id not in self._synced}
-        unknown.add(libdqlite.stranger())
+        unknown.add(libdqlite.unknown_peer())
         if unknown - self._unknown - {""}:
             self._task.wake()
         self._unknown = unknown
@@ -187,7 +189,7 @@ class PeerProfiles:
             folder = Path(self._settings.data_dir, HISTORY)
             state = None
             with suppress(OSError):
-                state = libdqlite.committed(), folder.stat().st_mtime_ns
+                state = libdqlite.commit_index(), folder.stat().st_mtime_ns
             if state != self._history_state:
                 size = folder_size(folder)
                 self._history, self._history_state = (size, free), state
@@ -196,11 +198,11 @@ class PeerProfiles:
     def _sync_support(self) -> bool:
         """Sync chunk support between libdqlite and our records; return whether it has changed."""
         with self._sync_lock:
-            for member, is_supported in libdqlite.takers().items() - self._synced.items():
+            for member, is_supported in libdqlite.chunk_support().items() - self._synced.items():
                 self._support.observe(member, is_supported=is_supported)
             known, before = self._support.known, self._synced
             for member, is_supported in known.items() - before.items():
-                libdqlite.note_taker(member, is_supported)
+                libdqlite.set_chunk_support(member, is_supported)
             self._synced = known
             return known != before
 
@@ -238,7 +240,7 @@ class PeerProfiles:
             for each in self._members.members:
                 if each.address == address:
                     self._support.observe(each.id, is_supported=False)
-        elif self._members.has(peer.id, address) or address == libdqlite.stranger():
+        elif self._members.has(peer.id, address) or address == libdqlite.unknown_peer():
             self._support.merge(peer.parts)
             self._support.observe(peer.id, is_supported=True)
             self._support.observe(self._id, is_supported=True)
@@ -251,7 +253,7 @@ class PeerProfiles:
 
     def compare(self) -> None:
         """Ask the peers which cluster they belong to, and with which settings."""
-        answers = self.poll(libdqlite.stranger())  # which the list of members may not have yet
+        answers = self.poll(libdqlite.unknown_peer())  # which the list of members may not have yet
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         self.publish()  # with the origin, if a peer has reported it
         is_foreign = self._members.is_other_cluster

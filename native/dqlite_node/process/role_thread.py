@@ -71,7 +71,7 @@ class RoleThread:
         if self._manager is None:
             known, targets = self._members.members, Targets(roles.voters, roles.standbys)
             self._manager = RoleManager(member_id, settings.address, known, targets, roles.interval)
-        manager, position = self._manager, libdqlite.led_position()
+        manager, position = self._manager, libdqlite.leader_position()
         if position and position == self._position and manager.is_idle:
             return
         self._client = self._members.listed_client(CALL_TIMEOUT)

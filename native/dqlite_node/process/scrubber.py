@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.cluster.replica.page_repair import Healer
+from dqlite_node.cluster.replica.page_repair import PageRepairer
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
-from dqlite_node.data.checkpoint.page_check import STRETCH, StoredDatabase
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
+from dqlite_node.data.checkpoint.page_check import RANGE_PAGES, StoredDatabase
 from dqlite_node.periodic import PeriodicTask
 
 TICK = 0.25  #: seconds for each range of pages, which makes 4 MB a second
-MIN_PAGES = STRETCH // 8  #: pages that a database counts for, however small it is
+MIN_PAGES = RANGE_PAGES // 8  #: pages that a database counts for, however small it is
 #: The pause after a round is this multiple of its duration, within these bounds in seconds.
 PAUSE_FACTOR, MIN_PAUSE, MAX_PAUSE = 20, 30.0, 86_400.0
 FIRST_PAUSE = 5.0  #: seconds; a member that has just started has more urgent work
@@ -36,8 +36,8 @@ class Scrubber:
 
     def __init__(
         self,
-        checkpointer: BaseKeeper,
-        repairer: Healer,
+        checkpointer: Checkpointer,
+        repairer: PageRepairer,
         is_running: Callable[[], bool],
         stopping: threading.Event,
     ) -> None:
@@ -82,7 +82,7 @@ class Scrubber:
         """Check a page that failed during a copy, and the next range; repair known damage."""
         if suspect := libdqlite.take_suspect():
             number, page = suspect
-            for name in self._base.mark.databases[number : number + 1]:
+            for name in self._base.checkpoint.databases[number : number + 1]:
                 if self._confirm(name, [page]):
                     self._next_round = now  # damage seldom comes alone
         if self._round is None and now >= self._next_round:
@@ -103,7 +103,7 @@ class Scrubber:
 
     def _compare_next(self, ranges: Iterator[tuple[StoredDatabase, int, int]]) -> bool:
         """Check one tick's worth of pages; return whether the round continues."""
-        left = STRETCH
+        left = RANGE_PAGES
         for file, first, count in ranges:
             if damage := file.compare(first, count):
                 self._confirm(file.name, list(damage.pages))
@@ -118,12 +118,12 @@ class Scrubber:
 
     def _page_ranges(self) -> Iterator[tuple[StoredDatabase, int, int]]:
         """Yield file, first page and count, shuffled so that restarts do not starve the end."""
-        file_numbers = list(self._base.mark.places.items())
+        file_numbers = list(self._base.checkpoint.file_numbers.items())
         random.shuffle(file_numbers)
         for name, number in file_numbers:
             file = StoredDatabase(self._base.folder / str(number), name)
             total = file.page_count()
-            firsts = range(1, total + 1, STRETCH)
+            firsts = range(1, total + 1, RANGE_PAGES)
             start = random.randrange(len(firsts))  # noqa: S311
             for first in (*firsts[start:], *firsts[:start]):
-                yield file, first, min(STRETCH, total + 1 - first)
+                yield file, first, min(RANGE_PAGES, total + 1 - first)

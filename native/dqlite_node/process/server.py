@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.directory.file_errors import LIMITS_HINT
 from dqlite_node.data.manifest import is_frozen
 from dqlite_node.errors import NodeStartError
@@ -24,7 +24,10 @@ class Server:
     """
 
     def __init__(
-        self, factory: Callable[[bool], Engine], checkpointer: BaseKeeper, stopping: threading.Event
+        self,
+        factory: Callable[[bool], Engine],
+        checkpointer: Checkpointer,
+        stopping: threading.Event,
     ) -> None:
         """`factory(as_stub)` creates an engine, which runs the stub server if `as_stub`.
 

@@ -16,10 +16,10 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership.join import choose_identity
 from dqlite_node.cluster.replica.base_copy import lacks_log
 from dqlite_node.cluster.replica.catch_up import CatchUp
-from dqlite_node.cluster.replica.page_repair import Healer
+from dqlite_node.cluster.replica.page_repair import PageRepairer
 from dqlite_node.cluster.replica.resync import Resync
-from dqlite_node.data.directory.contents import Identity, put_aside
-from dqlite_node.data.resync_request import Replacement
+from dqlite_node.data.directory.contents import Identity, quarantine
+from dqlite_node.data.resync_request import ResyncRequest
 from dqlite_node.gate.accounts import Accounts
 from dqlite_node.process.peer_profiles import PeerProfiles
 from dqlite_node.settings import Settings
@@ -64,7 +64,7 @@ class StartState(NamedTuple):
     identity: Identity
     catch_up: CatchUp
     peers: PeerProfiles
-    repairer: Healer
+    repairer: PageRepairer
     resync: Resync
     is_unconfirmed: bool = False  #: no leader has confirmed that it is still a member
 
@@ -76,7 +76,7 @@ def inspect_start(
     accounts: Accounts | None,
     *,
     abstain: Callable[[], None],
-    replace_data: Callable[[Replacement], None],
+    replace_data: Callable[[ResyncRequest], None],
 ) -> StartState:
     """Choose the identity and the stage. Moves the data aside if the member has to rejoin."""
 
@@ -86,7 +86,7 @@ def inspect_start(
             identity,
             CatchUp(settings, members, identity.id, libdqlite.lag),
             PeerProfiles(settings, members, identity.id, stopping, accounts),
-            Healer(settings, members, abstain),
+            PageRepairer(settings, members, abstain),
             Resync(settings, members, replace_data),
         )
 
@@ -102,9 +102,9 @@ def inspect_start(
     if state.peers.fencing.is_replaced:
         return state._replace(stage=Stage.REPLACED)
     if reason := reason or _damage_without_source(state):
-        aside = put_aside(Path(settings.data_dir))  # the others have more than this directory
+        folder = quarantine(Path(settings.data_dir))  # the others have more than this directory
         text = "member %s joins as a new member: %s; its old data is now in %s"
-        _log.warning(text, settings.address, reason, aside)
+        _log.warning(text, settings.address, reason, folder)
         identity, is_new = choose_identity(settings)
         state = load(identity, is_new)
     stage, leader, is_spare = state.stage, state.catch_up.leader, identity.role == Role.SPARE

@@ -12,17 +12,17 @@ from pathlib import Path
 from dqlite_dbapi.errors import DAMAGED_PAGE, OperationalError
 from dqlite_dbapi.protocol.membership import REPAIR
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node.data.checkpoint.page_check import STRETCH, StoredDatabase
-from dqlite_node.data.copy_status import read_finding
+from dqlite_node.data.checkpoint.page_check import RANGE_PAGES, StoredDatabase
+from dqlite_node.data.copy_status import read_copy_status
 from dqlite_node.data.directory.state_files import BASE_AND_LOG
 from dqlite_node.data.log.reader import LocalFiles
 
 _DATABASE = re.compile(r"base/\d+")
 _MAX_FILE_SIZE = 1 << 43  #: bytes
-_CHUNK_SIZE = (STRETCH - 1) * PAGE  #: bytes
+_CHUNK_SIZE = (RANGE_PAGES - 1) * PAGE  #: bytes
 
 
-class Lending:
+class StubFiles:
     """Read access to the files of one data directory. Methods raise OSError."""
 
     def __init__(self, directory: Path) -> None:
@@ -35,7 +35,7 @@ class Lending:
 
     def chunk(self, name: str, offset: int) -> bytes | None:
         """Return a chunk of a file, like `dqlite_part()`; OperationalError for a damaged page."""
-        if BASE_AND_LOG.fullmatch(name) and read_finding(self._directory).is_withheld:
+        if BASE_AND_LOG.fullmatch(name) and read_copy_status(self._directory).is_withheld:
             raise OperationalError("this member's copy differs from those of the others")
         name = name.removeprefix(REPAIR)
         path, size = self._directory / name, _CHUNK_SIZE

@@ -21,7 +21,7 @@ from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.protocol.membership import FILES, PART, PROFILE
+from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
@@ -29,9 +29,9 @@ from dqlite_dbapi.wire.requests import frame
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.addresses import PRIVATE, bind_error
 from dqlite_node.errors import NodeError
-from dqlite_node.gate.blocking_connection import Blocking
+from dqlite_node.gate.blocking_connection import BlockingConnection
 from dqlite_node.gate.rights import UNRESTRICTED, Right, failure, redacted
-from dqlite_node.process.stub_files import Lending
+from dqlite_node.process.stub_files import StubFiles
 
 IDLE_TIMEOUT = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
@@ -51,7 +51,7 @@ class _Handler(BaseRequestHandler):
         _serve(self.server, self.request, UNRESTRICTED.all_rights)
 
 
-def _serve(server: _Server, peer: socket.socket | Blocking, rights: Right) -> None:
+def _serve(server: _Server, peer: socket.socket | BlockingConnection, rights: Right) -> None:
     """Answer requests until the peer disconnects, times out, or sends a Raft request."""
     requests = FrameBuffer(CHUNK)
     is_new = True
@@ -76,14 +76,14 @@ def _one_value(value: str | bytes | None) -> bytes:
     return frame(Response.ROWS, count + encode_text("") + kind + encoded + end)
 
 
-def _read_files(files: Lending, body: bytes) -> bytes | None:
+def _read_files(files: StubFiles, body: bytes) -> bytes | None:
     """Return the response to a READ that asks for files; None for another one."""
     _, offset = decode_text(body, 2 * WORD)  # the database
     sql, offset = decode_text(body, offset)
     try:
         if sql == FILES:
             return _one_value(files.listing())
-        if sql == PART:
+        if sql == READ_CHUNK:
             name, offset = decode_text(body, offset + WORD)  # after the types of the two values
             return _one_value(files.chunk(name, decode_u64(body, offset)[0]))
     except OperationalError as error:
@@ -105,7 +105,7 @@ class _Server(ThreadingMixIn, TCPServer):
         weight: int,
         failure_domain: int,
         profile: Callable[[], Profile],
-        files: Lending | None,
+        files: StubFiles | None,
     ) -> None:
         self._profile = profile
         self._files = files
@@ -155,7 +155,7 @@ class _Server(ThreadingMixIn, TCPServer):
         return failure(NOT_LEADER, profile.halt.get("reason", _WAITING))
 
 
-class WaitingRoom:
+class StubServer:
     """The stub server, with the bind, start and stop methods of `binding.libdqlite.Handle`."""
 
     def __init__(
@@ -163,7 +163,7 @@ class WaitingRoom:
         weight: int,
         failure_domain: int,
         profile: Callable[[], Profile] = Profile,
-        files: Lending | None = None,
+        files: StubFiles | None = None,
         *,
         is_damaged: bool = False,
     ) -> None:
@@ -193,7 +193,7 @@ class WaitingRoom:
             raise NodeError(f"cannot listen at the port: {error.strerror}") from error
         threading.Thread(target=self._server.serve_forever, args=[POLL], daemon=True).start()
 
-    def serve(self, peer: Blocking, rights: Right) -> None:
+    def serve(self, peer: BlockingConnection, rights: Right) -> None:
         """Answer a peer that the gate has let in, in a thread."""
         threading.Thread(target=_serve, args=[self._server, peer, rights], daemon=True).start()
 

@@ -22,7 +22,7 @@ ROWS = "SELECT * FROM t"
 
 @pytest.fixture(scope="module")
 def member():
-    launcher = with_constants({"data.checkpoint.checkpointer.LOAN_FACTOR": 1})
+    launcher = with_constants({"data.checkpoint.checkpointer.LEASE_FACTOR": 1})
     with LocalCluster(1, kept_log=1 << 20, launcher=launcher) as cluster:
         yield cluster.members[0]
 
@@ -39,7 +39,7 @@ def db(member, database, monkeypatch):
 def checkpoint(member, db):
     """Write until the member's file has all that is committed now."""
     ((entry,),) = db.execute("SELECT dqlite_index()")
-    write_until(db, lambda: Base(member.data_dir).mark.index >= entry)
+    write_until(db, lambda: Base(member.data_dir).checkpoint.index >= entry)
 
 
 def write_until(db, is_done):
@@ -74,7 +74,7 @@ def test_the_log_is_compacted_during_the_copy(member, db, tmp_path, monkeypatch,
 
 def test_a_long_log_is_not_read(db, tmp_path, monkeypatch):
     monkeypatch.setattr(base_files, "_MAX_LOG", -1)
-    monkeypatch.setattr(base_files, "read_piece", None)
+    monkeypatch.setattr(base_files, "read_segment_at", None)
     assert_is_copied(db, tmp_path)
 
 

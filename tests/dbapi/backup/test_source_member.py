@@ -118,7 +118,12 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
         settings = Settings("127.0.0.1:1", "", str(tmp_path), None, 1)
         copy = BaseCopy(settings, MemberList(settings), print)
         assert copy.fetch(client.cluster())
-        assert RIGHT in (copy.folder / f"base/{Base(copy.folder).mark.places['app']}").read_bytes()
+        assert (
+            RIGHT
+            in (
+                copy.folder / f"base/{Base(copy.folder).checkpoint.file_numbers['app']}"
+            ).read_bytes()
+        )
 
 
 @pytest.mark.parametrize("way", ["dump", "restore"])

@@ -9,7 +9,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node import engine_version
-from dqlite_node.data.directory.contents import put_aside
+from dqlite_node.data.directory.contents import quarantine
 from tests.support.statistics import ORDERS, add_rows
 
 
@@ -69,7 +69,7 @@ def test_advice_on_a_directory(run, tmp_path, state):
         directory.chmod(0o755)
     if state == "put aside":
         (directory / "open-1").write_bytes(bytes(3 << 20))
-        put_aside(directory)
+        quarantine(directory)
     done = run("doctor", "--data-dir", directory)
     named = [line for line in advice(done).splitlines() if "directory" in line or "mode" in line
              or "content" in line or "older-copy" in line]  # fmt: skip

@@ -15,7 +15,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node.cli import history
-from dqlite_node.cli.time_format import parse_time, show_moment
+from dqlite_node.cli.time_format import format_time, parse_time
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +71,7 @@ def test_a_mistake_is_taken_back(run, orders, mistake):
 def test_rows_without_a_key(run, url):
     """They come back once."""
     execute(url, "CREATE TABLE t (a, rowid)", "INSERT INTO t VALUES (1, 1), (1, 1), (2, 5)")
-    moment = show_moment(time.time())
+    moment = format_time(time.time())
     execute(url, "DELETE FROM t WHERE a = 1")
     text = run("restore", url, "--at", moment, "--table", "t").stdout
     for _ in range(2):
@@ -90,7 +90,7 @@ def test_every_value_comes_back(run, url):
         """DELETE FROM "a ""b"" é's" WHERE v = 'last'""",
     )
     look = """SELECT id, typeof(v), hex(CAST(v AS BLOB)), w FROM "a ""b"" é's" """
-    expected, moment = execute(url, look), show_moment(time.time())
+    expected, moment = execute(url, look), format_time(time.time())
     execute(url, """DROP TABLE "a ""b"" é's" """)
     text = run("restore", url, "--at", moment, "--table", 'a "b" é\'s').stdout
     done = run("sql", url, "--transaction", text=text)
@@ -100,7 +100,7 @@ def test_every_value_comes_back(run, url):
 
 
 def test_a_whole_database(run, orders, tmp_path):
-    expected, moment = execute(orders, "SELECT * FROM orders"), show_moment(time.time())
+    expected, moment = execute(orders, "SELECT * FROM orders"), format_time(time.time())
     execute(orders, "UPDATE orders SET text = ''")
     done = run("restore", orders, tmp_path / "then.db", "--at", moment, "--check")
     assert done.exit_code == exit_status.DONE, done.stderr
@@ -195,7 +195,7 @@ def test_a_folder_without_an_archive_is_not_intact(run, tmp_path):
 
 def test_times_as_people_write_them():
     now = time.time()
-    assert parse_time(show_moment(now)) == pytest.approx(now, abs=1e-5)
+    assert parse_time(format_time(now)) == pytest.approx(now, abs=1e-5)
     assert parse_time("2h") == pytest.approx(now - 7200, abs=5)
     assert parse_time("1970-01-02T00:00:00Z") == 86400
     for clock in ("00:00", "9:30", "23:59:59"):
@@ -211,8 +211,8 @@ def test_the_hour_that_comes_twice(monkeypatch):
     time.tzset()
     try:
         for moment, zone in ((1792888200, "+02:00"), (1792891800, "+01:00")):
-            assert show_moment(moment).endswith(zone)
-            assert parse_time(show_moment(moment)) == moment
+            assert format_time(moment).endswith(zone)
+            assert parse_time(format_time(moment)) == moment
     finally:
         monkeypatch.undo()
         time.tzset()

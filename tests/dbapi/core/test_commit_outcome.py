@@ -167,14 +167,14 @@ def test_an_older_member_may_have_terminated_what_has_only_begun(db, lose):
 
 def test_a_loss_amid_returned_rows_loses_the_transaction(db, proxy, stored, monkeypatch):
     def cut_once(session):
-        monkeypatch.setattr(Session, "next_part", next_part)
+        monkeypatch.setattr(Session, "next_chunk", next_chunk)
         proxy.cut()
-        return next_part(session)
+        return next_chunk(session)
 
-    next_part = Session.next_part
+    next_chunk = Session.next_chunk
     db.executemany(INSERT, [(1,)] * 300)
     db.execute("BEGIN").execute(INSERT, [2])
-    monkeypatch.setattr(Session, "next_part", cut_once)
+    monkeypatch.setattr(Session, "next_chunk", cut_once)
     with pytest.raises(ConnectionLost):
         db.execute("DELETE FROM t RETURNING zeroblob(100000)")
     with pytest.raises(ConnectionLost):

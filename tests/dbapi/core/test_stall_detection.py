@@ -176,6 +176,6 @@ def test_a_pool_forgets_the_timeout_that_a_borrower_has_set(single, database):
     with ConnectionPool(single.addresses, database, min_size=1, max_size=1) as pool:
         for seconds in (30, 5, 30):
             with pool.connection() as connection:
-                assert not connection.executor.is_timeout_given
+                assert not connection.executor.is_timeout_set
                 connection.timeout = seconds
-                assert connection.executor.is_timeout_given
+                assert connection.executor.is_timeout_set

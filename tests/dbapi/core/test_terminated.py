@@ -197,7 +197,7 @@ def test_another_error_does_not_hide_it(driver, connect, terminate, other_error,
         with suppress(LockLost):
             tx.release_lock("a") if other_error == "lock" else rows.fetchall()
 
-    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.FIRST_ATTEMPT", 60)
+    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.FIRST_TIMEOUT", 60)
     runs = []
     with pytest.raises(ConnectionLost):
         driver.run(connect(transaction_timeout=600), function)

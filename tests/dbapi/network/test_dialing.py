@@ -50,7 +50,9 @@ class NameServer:
         return [(families[":" in each[0]], socket.SOCK_STREAM, 6, "", each) for each in places]
 
     def order(self):
-        return ["{}:{}".format(*each.place) for each in dns_cache.name_of(self.address).targets()]
+        return [
+            "{}:{}".format(*each.sockaddr) for each in dns_cache.name_of(self.address).targets()
+        ]
 
 
 @pytest.fixture

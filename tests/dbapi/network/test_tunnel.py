@@ -17,7 +17,7 @@ from dqlite_dbapi.errors import CertificateError, ConnectionLost, Timeout
 from dqlite_dbapi.network import sync_io
 from dqlite_dbapi.network.async_io import AsyncIO
 from dqlite_dbapi.network.sync_io import SyncIO
-from dqlite_dbapi.network.tunnel import PIECE, RECORD, Tunnel
+from dqlite_dbapi.network.tunnel import RECORD, TLS_CHUNK, Tunnel
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Into, Limit, Open
 from dqlite_dbapi.wire.constants import Response
@@ -75,22 +75,25 @@ def exchanges(*effects):
 def accept(peer, context):
     """Do the server's side of the handshake, and receive the first request."""
     tunnel = Tunnel(context, is_server=True)
-    flow, came = tunnel.shake_hands(), None
+    flow, came = tunnel.handshake(), None
     with suppress(StopIteration):
         while came != b"":
             peer.sendall(flow.send(came))
-            came = peer.recv(PIECE)
-    assert tunnel.unseal() or tunnel.unseal(peer.recv(PIECE))
+            came = peer.recv(TLS_CHUNK)
+    assert tunnel.decrypt() or tunnel.decrypt(peer.recv(TLS_CHUNK))
     return tunnel
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_records_may_be_cut_anywhere_and_buffers_have_any_size(seed, run, trusted):
     cuts, rooms = random.Random(seed), random.Random(-seed - 1)
-    plain, sizes = cuts.randbytes(5 * PIECE + seed), (1, 4, 5, 21, RECORD, RECORD + 22, PIECE)
+    plain, sizes = (
+        cuts.randbytes(5 * TLS_CHUNK + seed),
+        (1, 4, 5, 21, RECORD, RECORD + 22, TLS_CHUNK),
+    )
 
     def script(peer):
-        sealed = accept(peer, trusted.context).seal(plain)
+        sealed = accept(peer, trusted.context).encrypt(plain)
         while sealed:
             sealed = sealed[peer.send(sealed[: cuts.choice(sizes)]) :]
         peer.recv(1)
@@ -130,14 +133,14 @@ def test_a_large_request_is_not_copied(run, trusted):
 
 
 def damaged(tunnel):
-    sealed = tunnel.seal(b"answer")
+    sealed = tunnel.encrypt(b"answer")
     return sealed[:-1] + bytes([sealed[-1] ^ 1])
 
 
 def close_notify(tunnel):
     with suppress(ssl.SSLWantReadError):
         tunnel.tls.unwrap()
-    return tunnel.seal()
+    return tunnel.encrypt()
 
 
 @pytest.mark.parametrize("answer", [damaged, close_notify])
@@ -153,7 +156,7 @@ def test_the_end_of_tls_ends_a_connection_whose_socket_stays_open(answer, run, t
 
 def test_a_record_that_trickles_in_does_not_extend_the_timeout(run, trusted):
     def script(peer):
-        peer.sendall(accept(peer, trusted.context).seal() + b"\x17\x03\x03\x40\x00")
+        peer.sendall(accept(peer, trusted.context).encrypt() + b"\x17\x03\x03\x40\x00")
         peer.settimeout(0.02)
         while peer.send(b"\0"):
             with suppress(TimeoutError):
@@ -186,8 +189,8 @@ def test_rows_in_plain_text_never_reach_the_program(is_asked, driver_connect, tr
 
     def script(peer):
         peers.append(peer)
-        peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(PIECE)))
-        while peer.recv(PIECE):
+        peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(TLS_CHUNK)))
+        while peer.recv(TLS_CHUNK):
             socket.socket.sendall(peer, ROWS)
 
     assert decode_answer(ROWS)
@@ -202,7 +205,7 @@ def test_rows_in_plain_text_never_reach_the_program(is_asked, driver_connect, tr
 
 
 def echo(peer):
-    while came := peer.recv(PIECE):
+    while came := peer.recv(TLS_CHUNK):
         peer.sendall(came)
 
 

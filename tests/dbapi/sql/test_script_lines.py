@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from dqlite_dbapi import DataError
 from dqlite_dbapi.loading.script_source import read_script
-from dqlite_dbapi.sql import in_parts, numbered
-from dqlite_dbapi.sql.script_lines import pieces
+from dqlite_dbapi.sql import numbered, split_insert
+from dqlite_dbapi.sql.script_lines import scan
 from tests.support.texts import odd_texts
 
 COMMENT = re.compile("#")
@@ -28,7 +28,7 @@ PARTS = [
 @given(st.lists(st.sampled_from(PARTS), max_size=30))
 def test_lines_give_the_statements_of_the_whole(parts):
     script = " ".join(parts)
-    assert list(pieces(script.splitlines(True), COMMENT)) == list(numbered(script))
+    assert list(scan(script.splitlines(True), COMMENT)) == list(numbered(script))
 
 
 def test_each_line_is_read_a_few_times(monkeypatch):
@@ -38,7 +38,7 @@ def test_each_line_is_read_a_few_times(monkeypatch):
     )
     rows = ["(1, 'X11; Linux'),\n", "(2, 'a;\n", ".b;\n", "'), /* c;\n", "*/\n"] * 500
     lines = ["INSERT INTO t VALUES\n", *rows, "(3, ''); /* d\n", "*/\n", "# it's\n", ".tables\n"]
-    assert [each.number for each in pieces(lines, COMMENT, (".",))] == [1, len(lines)]
+    assert [each.number for each in scan(lines, COMMENT, (".",))] == [1, len(lines)]
     assert sum(sizes) < 3 * len("".join(lines))
 
 
@@ -65,7 +65,7 @@ def test_a_long_insert_is_split(tmp_path, head, last, is_split):
     texts = [text.replace("'", "''") for text in odd_texts(4000)]
     rows = "".join(f"('{text}', {chance.choice(others)}),\n" for text in texts)
     statement = f"{head}{rows}{last}"
-    assert (len(list(in_parts(statement))) > 1) == is_split
+    assert (len(list(split_insert(statement))) > 1) == is_split
     loaded, whole = rows_of(tmp_path / "t.db", f"CREATE TABLE t (a, b);\n{statement};")
     assert loaded == whole
 

@@ -63,7 +63,7 @@ def test_a_long_message_is_received_in_place_and_ends_where_it_ends(first):
         assert buffer.next_frame() is None
         sent = first
         while (frame := buffer.next_frame()) is None:
-            with buffer.room() as room:
+            with buffer.get_buffer() as room:
                 count = min(len(room), 1 << 18, len(stream) - sent)
                 room[:count] = stream[sent : sent + count]
             buffer.filled(count)
@@ -110,7 +110,7 @@ def test_a_long_blob_is_received_in_place(sizes, first):
         sent = first
         while (frame := buffer.next_frame()) is None:
             if buffer.is_long:
-                with buffer.room() as room:
+                with buffer.get_buffer() as room:
                     count = min(len(room), 1 << 18, len(stream) - sent)
                     room[:count] = stream[sent : sent + count]
                 buffer.filled(count)
@@ -141,5 +141,5 @@ def test_memory_is_made_for_what_came_and_not_for_what_was_announced(body):
     buffer.feed(ANNOUNCED + body)
     with allocates_less_than(1 << 26):
         assert buffer.next_frame() is None
-        with buffer.room() as room:
+        with buffer.get_buffer() as room:
             assert len(room) < 1 << 25

@@ -45,7 +45,7 @@ class LostWrite(SiteFault):
 
         def is_checkpointed() -> bool:
             application.fill_log()
-            marks = [Base(host.directory).mark for host in self.rig.members]
+            marks = [Base(host.directory).checkpoint for host in self.rig.members]
             return all(mark.index >= entry for mark in marks)
 
         with self.rig.client() as client:
@@ -205,7 +205,7 @@ class LostWriteNewMember(LostWrite):
 
 def _ledger_file(host: Host) -> Path:
     base = Base(host.directory)
-    return base.folder / str(base.mark.places[LEDGER])
+    return base.folder / str(base.checkpoint.file_numbers[LEDGER])
 
 
 def _set_aside_at(host: Host) -> int | None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from dqlite_node.cli.time_format import NEWEST, show_moment
+from dqlite_node.cli.time_format import NEWEST, format_time
 from tests.faults.replicas import content_of
 
 #: SQL, or SQL with the parameters for `executemany`.
@@ -61,7 +61,7 @@ class Moment:
     @property
     def time(self) -> str:
         """The value for `--at`."""
-        return "now" if self.at == NEWEST else show_moment(self.at)
+        return "now" if self.at == NEWEST else format_time(self.at)
 
     def __str__(self) -> str:
         return f"moment {self.number} ({self.time})"

@@ -95,7 +95,7 @@ def run_pair(pair: Pair) -> Result:
         crashes() as result.crashes,
         logged(ALARM) as result.alarms,
         logged(EXIT) as exits,
-        logged(OLDER_COPY) as put_aside,
+        logged(OLDER_COPY) as quarantine,
         tempfile.TemporaryDirectory(prefix="matrix-") as folder,
     ):
         try:
@@ -107,7 +107,7 @@ def run_pair(pair: Pair) -> Result:
         else:
             result.crashes.extend(exits)
         if fault.only_kills:
-            result.missing += put_aside
+            result.missing += quarantine
             if result.missing or result.different:
                 shutil.copytree(folder, pair.folder / pair.name, symlinks=True, dirs_exist_ok=True)
     result.took = time.monotonic() - started

@@ -178,7 +178,7 @@ class FollowingParts(InParts):
             stage.write(20 * LARGE, DATABASES[:1])
             with stage.client() as client:
                 last = client.inspect().entries
-            _write_until(stage, lambda: Base(stage.directory(0)).mark.index >= last)
+            _write_until(stage, lambda: Base(stage.directory(0)).checkpoint.index >= last)
 
 
 class Restarting(Situation):
@@ -210,7 +210,7 @@ class Adopting(Situation):
         with stage.watch(0):
             self.resume(stage)
             stage.write()
-        assert base.mark.index
+        assert base.checkpoint.index
 
 
 class Electing(Situation):

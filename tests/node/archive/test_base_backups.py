@@ -13,8 +13,8 @@ from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Position, Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Jump
 from dqlite_node.errors import ArchiveError
 
@@ -51,9 +51,9 @@ def test_files_that_have_some_later_entries(monkeypatch, make_node, tmp_path):
     """A step has failed, for example on a full disk: nobody knows the time of the pages."""
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     node, place = make_node(), Position(1, Start(1, 0, 0, 0), 9)
-    keeper = BaseKeeper(node._settings, threading.Event())
+    keeper = Checkpointer(node._settings, threading.Event())
     keeper.base.folder.mkdir(parents=True)
-    (keeper.base.folder / "mark").write_bytes(Mark(index=5).up_to(8).to_json())
+    (keeper.base.folder / "mark").write_bytes(CheckpointRecord(index=5).up_to(8).to_json())
     archive = Archive(str(tmp_path))
     with pytest.raises(ArchiveError, match=r"checkpoint .* is incomplete"):
         BaseBackups(node._settings, keeper, lambda: place)._store(archive, place)
@@ -65,7 +65,7 @@ def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     place, settings = Position(1, Start(1, 0, 0, 0), 5), make_node()._settings
     places = iter([None, place, None, place._replace(generation=2)])
-    copies = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: next(places))
+    copies = BaseBackups(settings, Checkpointer(settings, threading.Event()), lambda: next(places))
     assert copies._check(place) == place
     with pytest.raises(Abandoned):
         copies._check(place)

@@ -24,9 +24,9 @@ base_backups.MIN_COST, base_backups.INTERVAL, verifier.INTERVAL = 4 << 20, 0.05,
 """
 FULL_DISK = """
 import errno
-def write_finding(*_):
+def write_copy_status(*_):
     raise OSError(errno.ENOSPC, "No space left on device")
-verifier.write_finding = write_finding
+verifier.write_copy_status = write_copy_status
 """
 #: Adds a byte to a file each time the member has decided whether a base is due.
 COUNT_LOOKS = """
@@ -79,7 +79,7 @@ def grow(voter, client):
     entry = client.inspect().entries
     inserts = ["INSERT INTO filler VALUES (randomblob(1000000))"] * 10
     execute([voter.address], *inserts, database="filler")
-    wait_until(lambda: Base(voter.data_dir).mark.index > entry, 60)
+    wait_until(lambda: Base(voter.data_dir).checkpoint.index > entry, 60)
 
 
 def wait_for_looks(looks):

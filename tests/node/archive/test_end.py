@@ -65,7 +65,7 @@ def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
     files = log.files
     log.commit("app", 3)
     log.close()
-    monkeypatch.setattr(libdqlite, "stored", lambda: log.index - 1)
+    monkeypatch.setattr(libdqlite, "stored_index", lambda: log.index - 1)
     lead(writer, monkeypatch, 0)
     assert restored(Archive(str(folder)), NEWEST) == files
 

@@ -279,13 +279,13 @@ def test_which_cluster_goes_on(log, make_writer, monkeypatch, recorded, own, goe
 
 
 def lead(writer, monkeypatch, term):
-    monkeypatch.setattr(libdqlite, "led_term", lambda: term)
+    monkeypatch.setattr(libdqlite, "leader_term", lambda: term)
     writer._step()
 
 
 def test_a_member_that_no_longer_leads_begins_nothing(log, folder, make_writer, monkeypatch):
     terms = iter([1, 0])
-    monkeypatch.setattr(libdqlite, "led_term", lambda: next(terms))
+    monkeypatch.setattr(libdqlite, "leader_term", lambda: next(terms))
     make_writer()._step()
     assert Archive(str(folder)).generations() == []
 

@@ -254,10 +254,10 @@ def test_a_restore_takes_the_end_of_a_log_as_a_start_does(log, base, tear, goes_
         with pytest.raises(FileDamaged, match="open-1 is damaged"):
             restored(member(log), NEWEST)
         with pytest.raises(NodeStartError, match="open-1 is damaged"):
-            repair_log(log.directory, base.mark.index, 0)
+            repair_log(log.directory, base.checkpoint.index, 0)
     else:
         assert restored(member(log), NEWEST) == before
-        repair_log(log.directory, base.mark.index, 0)
+        repair_log(log.directory, base.checkpoint.index, 0)
         assert restored(member(log), NEWEST) == before
 
 

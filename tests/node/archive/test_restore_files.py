@@ -13,7 +13,7 @@ import pytest
 from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.log.packed_segment import PackedSegment
 
 pytestmark = pytest.mark.slow
@@ -45,5 +45,5 @@ def test_more_databases_than_open_files(folder, tmp_path):
     done = restore(tmp_path / "new", "--address", "127.0.0.1:9001")
     assert done.returncode == 0, done.stderr
     base = tmp_path / "new" / "base"
-    assert len(Mark.from_json((base / "mark").read_bytes()).databases) == DATABASES
+    assert len(CheckpointRecord.from_json((base / "mark").read_bytes()).databases) == DATABASES
     assert all((base / str(place)).read_bytes() == content for place in range(DATABASES))

@@ -22,7 +22,7 @@ from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.data.base.page_changes import now
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
@@ -190,7 +190,7 @@ def test_a_clock_that_is_ahead_removes_nothing(make_node, monkeypatch, tmp_path,
         archive.put_jumps(1, [Jump(true - 1, true + error, 0, 0, False)])
     monkeypatch.setattr("dqlite_node.archive.base_backups.now", lambda: true + error)
     settings = make_node(archive_keep=7)._settings
-    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, Checkpointer(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 7 * DAY * 10**6, abs=HOUR * 10**6)
 
 
@@ -200,12 +200,12 @@ def test_retention_counts_all_stops_but_the_longest(make_node, tmp_path):
     archive = _archive_with(tmp_path, {"at": true})
     archive.put_jumps(1, [Jump(at - day, at, 0, 0, False) for at in range(true, 0, -day)[:12]])
     settings = make_node(archive_keep=7)._settings
-    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, Checkpointer(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 8 * day, abs=HOUR * 10**6)
 
 
 def test_an_archive_can_be_kept_for_ever(make_node, tmp_path):
     archive = _archive_with(tmp_path, {"at": now()})
     settings = make_node(archive_keep=float("inf"))._settings
-    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, Checkpointer(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == 0

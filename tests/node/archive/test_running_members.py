@@ -39,7 +39,9 @@ def cluster():
         insert = "INSERT INTO t VALUES (randomblob(100000))"
         execute(cluster, "CREATE TABLE t (b)", *[insert] * 30)
         for member in cluster.members:
-            wait_until(lambda member=member: "app" in Base(member.data_dir).mark.databases, 30)
+            wait_until(
+                lambda member=member: "app" in Base(member.data_dir).checkpoint.databases, 30
+            )
         yield cluster
 
 
@@ -77,7 +79,7 @@ def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
         MemberHistory(RemoteFiles(client, hit[0].address)).check()
 
     monkeypatch.setattr(dump_module, "_LARGE", 0)
-    monkeypatch.setattr(base_files, "_MAX_PAUSES", 10)
+    monkeypatch.setattr(base_files, "_MAX_POLLS", 10)
     with pytest.raises(OperationalError, match=r"file open-\d+ is damaged"):
         dump(cluster.addresses, tmp_path / "one.db", database="app", address=hit[0].address)
     dump(cluster.addresses, tmp_path / "now.db", database="app")

@@ -82,7 +82,7 @@ def test_each_restore_point_comes_back_from_an_archive(small, log, folder, make_
             writer._write()
             assert restored(archive, log.stamp + 1) == log.files
             follow(writer._checkpointer.base, log)
-            if writer._checkpointer.base.mark.index:
+            if writer._checkpointer.base.checkpoint.index:
                 store_base(log, writer)
     writer._write()
     assert archive.generations() == [1]

@@ -19,7 +19,7 @@ from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, insert, last_number
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     """Its generation does not hide the end of the lost one."""
-    monkeypatch.setattr(libdqlite, "committed", lambda: 0)
+    monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
     ended_at = round(time.time() * 1e6) + 600_000_000
     archive.begin(1, Start(1, 1, 0, 0))
@@ -39,17 +39,21 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     )
     monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((7,), 0))
     assign(archive, 7)
-    ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))._write()
+    ArchiveWriter(
+        settings, MemberList(settings), Checkpointer(settings, threading.Event())
+    )._write()
     assert Generation(archive, 2).start.at > ended_at
 
 
 def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, own_log):
     """The writer looks for its place each time, but does not fill the log with that."""
-    monkeypatch.setattr(libdqlite, "committed", lambda: 0)
+    monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     own_log.set_level(logging.INFO, "dqlite_node")
     settings = make_node(archive=tmp_path)._settings
     Archive(str(tmp_path)).begin(1, Start(1, 1, 0, 0))
-    writer = ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))
+    writer = ArchiveWriter(
+        settings, MemberList(settings), Checkpointer(settings, threading.Event())
+    )
     for _ in range(3):
         writer._write()
         writer._position = None  # as after each error
@@ -58,9 +62,11 @@ def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, ow
 
 def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
     """The first one leaves it to the second, and says so."""
-    monkeypatch.setattr(libdqlite, "committed", lambda: 0)
+    monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
-    writer = ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))
+    writer = ArchiveWriter(
+        settings, MemberList(settings), Checkpointer(settings, threading.Event())
+    )
     start = Start(5, 1, 4, 1)
     archive.begin(1, start)
     archive.begin(2, start)
@@ -78,8 +84,8 @@ def _writer(make_node, folder, monkeypatch):
         begin([member.address])
         insert([member.address], 10)
     settings = make_node(archive=folder)._settings
-    keeper = BaseKeeper(settings, threading.Event())
-    monkeypatch.setattr(libdqlite, "committed", lambda: keeper.base.last_entry)
+    keeper = Checkpointer(settings, threading.Event())
+    monkeypatch.setattr(libdqlite, "commit_index", lambda: keeper.base.last_entry)
     monkeypatch.setattr(writer_module, "MAX_BYTES", 1)
     monkeypatch.setattr(writer_module, "AUDIT_INTERVAL", -1)
     return ArchiveWriter(settings, MemberList(settings), keeper)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from dqlite_node.cluster.chunk_support import MAX_RECORDS, Takers
-from dqlite_node.data.directory.state_files import TAKERS_FILE
+from dqlite_node.cluster.chunk_support import MAX_RECORDS, ChunkSupport
+from dqlite_node.data.directory.state_files import CHUNK_SUPPORT_FILE
 
 
 def test_an_old_record_does_not_undo_a_change(tmp_path):
-    witness, absent = Takers(tmp_path), Takers(tmp_path)
+    witness, absent = ChunkSupport(tmp_path), ChunkSupport(tmp_path)
     for is_supported in (False, True, False, True):
         witness.observe(7, is_supported=is_supported)
         witness.merge(absent.records)
@@ -18,14 +18,14 @@ def test_an_old_record_does_not_undo_a_change(tmp_path):
 
 
 def test_those_that_are_listed_are_kept(tmp_path):
-    support = Takers(tmp_path)
+    support = ChunkSupport(tmp_path)
     support.merge(dict.fromkeys(range(1, 2 * MAX_RECORDS), 1))
     support.store({1})
-    known = Takers(tmp_path).known
+    known = ChunkSupport(tmp_path).known
     assert (len(known), known[1]) == (MAX_RECORDS, True)
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff\0", b"[1]", b"{a: 1, 2: b, -1: 1}", b"{"])
 def test_a_damaged_file_counts_as_empty(tmp_path, content):
-    (tmp_path / TAKERS_FILE).write_bytes(content)
-    assert Takers(tmp_path).known == {}
+    (tmp_path / CHUNK_SUPPORT_FILE).write_bytes(content)
+    assert ChunkSupport(tmp_path).known == {}

@@ -11,12 +11,12 @@ import pytest
 
 from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, Role, Timeout
 from dqlite_dbapi.network import dialing, dns_cache
-from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, Mark
+from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, JoinState
 from dqlite_node.cluster import member_list
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.process import stub_server
-from dqlite_node.process.stub_files import Lending
-from dqlite_node.process.stub_server import WaitingRoom
+from dqlite_node.process.stub_files import StubFiles
+from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 
 OLD, NEW = "o" * 32, "n" * 32
@@ -112,7 +112,7 @@ def test_a_host_name_that_has_moved_is_followed(peer, listing, monkeypatch):
 
 
 def test_a_stub_server_does_not_answer_for_the_running_member(make_node, listing):
-    node, stub = make_node(), WaitingRoom(HALTED, 0)
+    node, stub = make_node(), StubServer(HALTED, 0)
     client = listing(node.address).client(60)
     stub.bind(node.address)
     stub.start()
@@ -129,7 +129,7 @@ def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_p
     client = listing(address).client(60)
     (tmp_path / "open-1").write_bytes(b"entry")
     with ExitStack() as stack:
-        stub = WaitingRoom(Mark.BEHIND << WEIGHT_BITS, 0, files=Lending(tmp_path))
+        stub = StubServer(JoinState.BEHIND << WEIGHT_BITS, 0, files=StubFiles(tmp_path))
         stub.bind(address)
         stack.callback(stub.close)
         stub.start()

@@ -95,7 +95,7 @@ def test_a_member_finds_what_its_owner_finds(tmp_path, port):
 
 
 def test_processes_do_not_share_a_directory(own, make_node, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.5)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     own("wait")
     with pytest.raises(NodeStartError):
         make_node("127.0.0.1:1").start()

@@ -11,13 +11,13 @@ from dqlite_node.archive.objects import (
     BaseBackup,
     Checksums,
     Cluster,
-    Contents,
+    Objects,
     Previous,
     Start,
     Term,
 )
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.lineage import (
     Origin,
     Source,
@@ -27,16 +27,16 @@ from dqlite_node.data.lineage import (
     write_lineage,
 )
 from dqlite_node.data.manifest import open_for_changes, update_manifest, write_manifest
-from dqlite_node.data.resync_request import Replacement, read_replacement, write_replacement
+from dqlite_node.data.resync_request import ResyncRequest, read_resync, write_resync
 
 
 def test_the_checkpoint_record():
-    record = Mark(5, 2, 6, 3, "01", ("app",), 4, 99)
+    record = CheckpointRecord(5, 2, 6, 3, "01", ("app",), 4, 99)
     assert record.to_json().partition(b", ")[2] == (
         b'"index": 5, "term": 2, "begun": 6, "changed": 3, "configuration": "01",'
         b' "databases": ["app"], "transaction": 4, "at": 99}'
     )
-    assert Mark.from_json(record.to_json()) == record
+    assert CheckpointRecord.from_json(record.to_json()) == record
 
 
 def test_the_origin(tmp_path):
@@ -59,20 +59,20 @@ def test_the_successor(tmp_path):
 
 
 def test_the_resync_request(tmp_path):
-    request = Replacement("why", ("a",))
-    write_replacement(tmp_path, request)
+    request = ResyncRequest("why", ("a",))
+    write_resync(tmp_path, request)
     assert (tmp_path / "base/replace").read_text() == '{"reason": "why", "sources": ["a"]}'
-    assert read_replacement(tmp_path) == request
+    assert read_resync(tmp_path) == request
 
 
 def test_the_copy_status(tmp_path):
-    status = Finding("why", True, None, False, True, ("app",), False)
-    write_finding(tmp_path, status)
+    status = CopyStatus("why", True, None, False, True, ("app",), False)
+    write_copy_status(tmp_path, status)
     assert (tmp_path / "base/finding").read_text() == (
         '{"trouble": "why", "outvoted_in": ["app"], "is_withheld": true, "is_undecided": false,'
         ' "abstains": true, "is_suspect": false}'
     )
-    assert read_finding(tmp_path) == status
+    assert read_copy_status(tmp_path) == status
 
 
 def test_the_manifest(tmp_path):
@@ -87,7 +87,7 @@ def test_the_manifest(tmp_path):
 
 
 def test_a_base_backup(tmp_path):
-    archive, backup = Contents(str(tmp_path)), BaseBackup("f", 1, 2, 3, 4, ["app"], [5], 6, 7)
+    archive, backup = Objects(str(tmp_path)), BaseBackup("f", 1, 2, 3, 4, ["app"], [5], 6, 7)
     archive.put_base(1, backup)
     assert archive.get(f"000001/base/{1:016}") == (
         b'{"folder": "f", "index": 1, "at": 2, "transaction": 3, "transaction_at": 4,'
@@ -97,7 +97,7 @@ def test_a_base_backup(tmp_path):
 
 
 def test_the_records_that_an_archive_stores_as_arrays(tmp_path):
-    archive = Contents(str(tmp_path))
+    archive = Objects(str(tmp_path))
     term = Term(
         number=1,
         cluster=Cluster(members=(2,), founder=3),

@@ -88,7 +88,7 @@ def test_a_secured_directory_is_no_fault(folder, data_dir):
 
 
 def test_a_kill_during_a_checkpoint_is_no_fault(folder, data_dir):
-    begun = Base(folder).mark.up_to(closed_segments(folder)[-1].last)
+    begun = Base(folder).checkpoint.up_to(closed_segments(folder)[-1].last)
     (folder / "base/mark").write_bytes(begun.to_json())
     with (folder / "base/0").open("ab") as file:
         file.write(b"the beginning of a new page")

@@ -159,7 +159,7 @@ def test_a_directory_can_be_copied_after_a_kill_and_one_more_run(start, data, tm
 
 
 def test_a_directory_is_never_taken_for_its_copy(start, data, tmp_path, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0)
     start().stop()
     copy = shutil.copytree(data, tmp_path / "copy")
     mounted = after(f"mount --bind {copy} {data}")

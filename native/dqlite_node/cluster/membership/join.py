@@ -13,8 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from dqlite_dbapi import Error, NodeInfo, Role
-from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark
-from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, JoinState
+from dqlite_dbapi.protocol.identity import are_disjoint
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_node.cluster.member_list import MemberList
@@ -97,7 +97,8 @@ def waiting_weight(settings: Settings) -> int:
     """Return a waiting member's weight: a hash of its list, and whether it may bootstrap."""
     listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
     digest = hashlib.sha256(listed.encode()).digest()
-    state = {None: Mark.WILLING, False: Mark.UNWILLING, True: Mark.FOUNDER}[settings.bootstrap]
+    states = {None: JoinState.AUTO, False: JoinState.JOIN, True: JoinState.BOOTSTRAP}
+    state = states[settings.bootstrap]
     return state << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
 
 
@@ -137,7 +138,7 @@ def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> No
     """
     serving = [members for members in lists if any(member.is_leader for member in members)]
     for members in serving[1:]:
-        if are_strangers(serving[0], members):
+        if are_disjoint(serving[0], members):
             first, second = (
                 ", ".join(member.address for member in each) for each in (serving[0], members)
             )
@@ -173,12 +174,12 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} (it is running, but not in a cluster)")
         elif (answer ^ own) % (1 << WEIGHT_BITS):
             missing.append(f"{address} (it was started with another list of members)")
-        elif answer >> WEIGHT_BITS == Mark.FOUNDER:  # it does not wait for this member
+        elif answer >> WEIGHT_BITS == JoinState.BOOTSTRAP:  # it does not wait for this member
             raise ClusterJoinError(
                 f"waiting for {address} to bootstrap the cluster (bootstrap=True)",
                 address=settings.address,
             )
-        elif answer >> WEIGHT_BITS == Mark.WILLING:
+        elif answer >> WEIGHT_BITS == JoinState.AUTO:
             candidates.append(address)
     if missing:
         problem = f"waiting for the other members of the new cluster: {'; '.join(missing)}"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
-from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.protocol.identity import are_disjoint
 from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
@@ -17,7 +17,7 @@ from dqlite_node.errors import ClusterError
 HEALTH_TIMEOUT = 2.0  #: seconds in which a member must answer
 MAX_LAG = 10.0  #: seconds that a member which answers may be behind, and keep its vote
 CHECKS = 4  #: health checks within the time after which a silent member is replaced
-PATIENCE = 3.0  #: seconds after which a new member takes the role that no leader has given it
+ASSIGN_TIMEOUT = 3.0  #: seconds after which a new member takes the role that no leader has given it
 
 _log = get_logger("dqlite_node")
 
@@ -135,7 +135,7 @@ class RoleManager:
         if any(member.id == self.id for member in own):
             return own
         members = client.cluster()
-        if are_strangers(self.members, members):
+        if are_disjoint(self.members, members):
             raise ClusterError(f"the leader {members[0].address} belongs to another cluster")
         return members
 
@@ -143,7 +143,7 @@ class RoleManager:
         """Return whether the leader has assigned this member's role; take it after a timeout."""
         health = client.health(HEALTH_TIMEOUT)
         states = self._failure_detector.states(health)
-        is_early = time.monotonic() - self._since <= PATIENCE
+        is_early = time.monotonic() - self._since <= ASSIGN_TIMEOUT
         if is_early:  # a member that has just started shows as behind
             states = [replace(s, eligible=True) if s.id == self.id else s for s in states]
         changes = roles.changes(states, self._targets)

@@ -13,7 +13,7 @@ from dqlite_dbapi.protocol.profile import NONE, SQLITE
 from dqlite_node.binding import libdqlite
 from dqlite_node.binding.functions import start_functions
 from dqlite_node.cluster.roles import Targets
-from dqlite_node.data.log.packed_segment import Seal
+from dqlite_node.data.log.packed_segment import Codec
 from dqlite_node.settings import RoleOptions, Settings
 
 #: Whichever member leads applies its own value to everybody.
@@ -44,7 +44,7 @@ def shared_settings(settings: Settings) -> dict[str, str]:
         SQLITE: libdqlite.sqlite_version(),
     }
     if settings.archive:
-        texts["archive_key"] = Seal(settings.archive_key).fingerprint
+        texts["archive_key"] = Codec(settings.archive_key).fingerprint
         numbers.update(
             archive_interval=settings.archive_interval, archive_keep=settings.archive_keep
         )

@@ -26,15 +26,15 @@ from dqlite_dbapi.wire.log import Segment, Segments
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica.copy_rules import is_source, may_lead, status_of_copy
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import write_finding
+from dqlite_node.data.copy_status import write_copy_status
 from dqlite_node.data.directory.contents import MIB, disk_space, folder_size
 from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign
-from dqlite_node.data.directory.state_files import ASIDE, COPY, HISTORY
-from dqlite_node.data.log.lease import loan
-from dqlite_node.data.log.reader import Files, RemoteFiles, piece_of
+from dqlite_node.data.directory.state_files import COPY, HISTORY, QUARANTINE
+from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.log.reader import Files, RemoteFiles, segment_at
 from dqlite_node.data.log.segments import closed_segments, encode_members
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
@@ -129,11 +129,11 @@ class BaseCopy:
         if not is_source(source, address, leader):
             raise _differs(address)
         base = Base(self.folder)
-        with loan(client, address):
-            record = read_mark(RemoteFiles(client, address))
+        with log_lease(client, address):
+            record = read_checkpoint(RemoteFiles(client, address))
             files = _needed(client.files(address), record)  # second: the record names all files
             self._done, self._size = 0, sum(files.values())
-            self._ensure_space(replaces_aside=is_verified)
+            self._ensure_space(frees_old_data=is_verified)
             must_agree = record.index and not is_verified and may_lead(leader)
             if must_agree and self._differs_from_leader(address, members):
                 raise _differs(address)
@@ -142,7 +142,7 @@ class BaseCopy:
             for name in files:
                 if name.removeprefix("base/").removesuffix(".sums").isdecimal():
                     self._copy_file(client, address, name)
-            begun = read_mark(RemoteFiles(client, address)).begun
+            begun = read_checkpoint(RemoteFiles(client, address)).begun
             last = self._copy_log(client, address, record, begun, follower)
         if record.index:
             # The files may have parts of entries up to `begun`, so they need the log again. The
@@ -151,7 +151,7 @@ class BaseCopy:
             listed = encode_members(client.cluster(address)).hex()
             updated = replace(record.up_to(begun), configuration=listed)
             write_file(base.folder / "mark", updated.to_json())
-            write_finding(self.folder, status_of_copy(source, is_verified=is_verified))
+            write_copy_status(self.folder, status_of_copy(source, is_verified=is_verified))
         base.note_committed(min(self.committed, last))
         base.repair()
         if pages := base.accept_damage():  # the member has not read it, and so not noticed
@@ -168,7 +168,12 @@ class BaseCopy:
         return False
 
     def _copy_log(
-        self, client: Client, address: str, record: Mark, begun: int, follower: int | None
+        self,
+        client: Client,
+        address: str,
+        record: CheckpointRecord,
+        begun: int,
+        follower: int | None,
     ) -> int:
         """Copy the log after `record`, up to what the leader keeps; return its last entry.
 
@@ -200,7 +205,9 @@ class BaseCopy:
                 return client.inspect(leader).entries
         return 0
 
-    def _copy_entries(self, files: Files, address: str, record: Mark, committed: int) -> int:
+    def _copy_entries(
+        self, files: Files, address: str, record: CheckpointRecord, committed: int
+    ) -> int:
         """Extend the copied log to the entry `committed`, or beyond; return its last entry."""
         last = record.index
         for newest in closed_segments(self.folder)[-1:]:  # its end may have been truncated since
@@ -209,7 +216,7 @@ class BaseCopy:
         deadline = time.monotonic() + STALL_TIMEOUT
         while last < committed:
             self._report_progress(address)
-            segment = piece_of(files, last + 1, checksum=checksum)
+            segment = segment_at(files, last + 1, checksum=checksum)
             if segment is None:
                 text = (
                     "the member has already deleted log entries that were written during the copy"
@@ -249,18 +256,18 @@ class BaseCopy:
             done, size = self._done / MIB, max(self._size, self._done) / MIB
             self._report(f"copying the data of {address}: {done:,.0f} of {size:,.0f} MiB")
 
-    def _ensure_space(self, *, replaces_aside: bool) -> None:
+    def _ensure_space(self, *, frees_old_data: bool) -> None:
         """Raise ClusterError if the copy does not fit on the disk beside the member's own data.
 
-        The history is deleted as the disk fills. `replaces_aside`: the data that was moved aside
+        The history is deleted as the disk fills. `frees_old_data`: the data that was moved aside
         earlier is going to be deleted anyway, so that is done now if it helps.
         """
         directory = self.folder.parent
         space = disk_space(directory, self._settings.min_free)
         missing = self._size - (space.free - space.limit) - folder_size(directory / HISTORY)
-        aside = directory / ASIDE
-        if replaces_aside and 0 < missing <= sum(map(folder_size, (aside, *aside.glob("*/")))):
-            shutil.rmtree(aside)
+        old = directory / QUARANTINE
+        if frees_old_data and 0 < missing <= sum(map(folder_size, (old, *old.glob("*/")))):
+            shutil.rmtree(old)
         elif missing > 0:
             raise ClusterError(
                 f"the copy of another member's data needs {self._size / MIB:,.0f} MiB: {space}",
@@ -308,7 +315,7 @@ def _damaged(what: str, address: str) -> OperationalError:
     )
 
 
-def _needed(files: dict[str, int], record: Mark) -> dict[str, int]:
+def _needed(files: dict[str, int], record: CheckpointRecord) -> dict[str, int]:
     """Leave out the history, and the segments whose entries are all in the databases."""
     old = {each.name for each in Segments.of(files).closed if each.last <= record.index}
     return {

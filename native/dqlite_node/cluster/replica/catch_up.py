@@ -25,8 +25,8 @@ import yaml
 from dqlite_dbapi import Client, Connection, Error, NotSupportedError, Role, parse_options
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.options import MEMBERS_DATABASE
-from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
-from dqlite_dbapi.replica_reads import CopyReader
+from dqlite_dbapi.protocol.health import WEIGHT_BITS, JoinState
+from dqlite_dbapi.replica_reads import ReplicaReader
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory.member_files import check_not_foreign
@@ -38,7 +38,7 @@ TOKEN_INTERVAL = 3600.0  #: seconds until a new token is written, which outdates
 MAX_TOKENS = 8  #: kept in the file: after writes without an answer, the cluster may have any
 TIMEOUT = 2.0  #: seconds for the leader, and for each other answer
 #: How far a member may lag: in seconds, or in election timeouts if that is longer.
-LONGEST_LAG, MAX_LAG_ELECTIONS = 5.0, 3
+MAX_LAG, MAX_LAG_ELECTIONS = 5.0, 3
 #: Seconds for which all voters have to answer without a leader, until an older copy may vote.
 VOTE_DELAY = 10.0
 _OLDER = (
@@ -91,7 +91,7 @@ class CatchUp:
         self._has_caught_up = False  # it has caught up since its start
         self._all_up_since = math.inf  # since when all members have answered without a leader
         election = 30 * settings.network_latency_ms / 1000
-        self._max_lag = max(LONGEST_LAG, MAX_LAG_ELECTIONS * election)
+        self._max_lag = max(MAX_LAG, MAX_LAG_ELECTIONS * election)
         self._caught_up_at = time.monotonic()  # when the copy had everything
         # The member's own, while it shows that it is behind.
         self._weight = settings.roles.weight if settings.roles else 0
@@ -169,7 +169,7 @@ class CatchUp:
     def _tokens_at(self, address: str) -> dict[str, str]:
         """Return the token of each member, by its id, that a member's own copy knows."""
         options = parse_options(address, MEMBERS_DATABASE, **self._options)
-        with closing(CopyReader(options, address)) as reader:
+        with closing(ReplicaReader(options, address)) as reader:
             try:
                 result = reader.query("SELECT member, value FROM token", (), math.inf, TIMEOUT)
             except Error:  # it has none, as at the beginning of a cluster
@@ -230,10 +230,10 @@ class CatchUp:
         """Publish through the member's weight that it is behind, or restore the real weight."""
         client = self._members.client(TIMEOUT, [self._address])
         weight = client.describe(self._address).weight
-        shows_behind = weight >> WEIGHT_BITS == Mark.BEHIND
+        shows_behind = weight >> WEIGHT_BITS == JoinState.BEHIND
         if is_behind and not shows_behind:
             self._weight = self._weight if self._keeps_weight else weight
-            client.weight(self._address, Mark.BEHIND << WEIGHT_BITS)
+            client.weight(self._address, JoinState.BEHIND << WEIGHT_BITS)
         elif not is_behind and (shows_behind or (self._keeps_weight and weight != self._weight)):
             client.weight(self._address, self._weight)
         self._shows_behind = is_behind

@@ -11,8 +11,8 @@ from dqlite_dbapi import Profile, Verification
 from dqlite_dbapi.backup.source_member import can_replace_leader
 from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
-from dqlite_node.data.copy_status import Finding
-from dqlite_node.data.resync_request import Replacement
+from dqlite_node.data.copy_status import CopyStatus
+from dqlite_node.data.resync_request import ResyncRequest
 
 MAX_OUTVOTED = 20  #: databases that a status names; with more, the copy abstains for all
 _SPARE = (
@@ -22,7 +22,9 @@ _SPARE = (
 _WITHHELD = "its copy was found to differ, and is not served"
 
 
-def conclude(result: Verification, address: str, voters: set[str], before: Finding) -> Finding:
+def conclude(
+    result: Verification, address: str, voters: set[str], before: CopyStatus
+) -> CopyStatus:
     """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
     if address not in result.compared:
         return before
@@ -34,16 +36,16 @@ def conclude(result: Verification, address: str, voters: set[str], before: Findi
         trouble = f"{_WITHHELD}; too few other members can be compared with it: start all voters"
         return before._replace(trouble=trouble, replacement=None)
     if not result.skipped:
-        return Finding()
+        return CopyStatus()
     # The voter that differed may be the one that is away, and the one that agrees only a new copy.
     is_open = before.is_undecided and not has_all_voters
     is_confirmed = is_majority(result.compared, voters) and not is_open
-    return Finding(abstains=before.abstains) if is_confirmed else before
+    return CopyStatus(abstains=before.abstains) if is_confirmed else before
 
 
 def _conclude_difference(
-    result: Verification, address: str, voters: set[str], before: Finding
-) -> Finding:
+    result: Verification, address: str, voters: set[str], before: CopyStatus
+) -> CopyStatus:
     own = result.differing.get(address, ())
     reason = f"its copy differs from a majority of the voters in {name_databases(own)}"
     sources = tuple(each for each in result.compared if each not in result.differing)
@@ -51,7 +53,7 @@ def _conclude_difference(
     # Without a source all members would withhold their copies, and a backup would be impossible.
     is_withheld = before.is_withheld or bool(own and sources) or any(map(voters.isdisjoint, groups))
     outvoted = tuple(sorted({*own, *before.outvoted_in}))
-    status = Finding(
+    status = CopyStatus(
         is_withheld=is_withheld,
         abstains=before.abstains or len(outvoted) > MAX_OUTVOTED,
         outvoted_in=outvoted[:MAX_OUTVOTED],
@@ -66,16 +68,16 @@ def _conclude_difference(
             " directory to keep"
         )
     else:
-        return status._replace(trouble=reason, replacement=Replacement(reason, sources))
+        return status._replace(trouble=reason, replacement=ResyncRequest(reason, sources))
     return status._replace(trouble=trouble, is_undecided=True)
 
 
-def conclude_as_spare(voters: set[str], before: Finding) -> Finding:
+def conclude_as_spare(voters: set[str], before: CopyStatus) -> CopyStatus:
     """Return the status of a spare, which is not compared, and may have lost its role over it."""
     if before.replacement or not before.trouble:
         return before
     if before.outvoted_in and not before.is_undecided:
-        return before._replace(replacement=Replacement(before.trouble, tuple(sorted(voters))))
+        return before._replace(replacement=ResyncRequest(before.trouble, tuple(sorted(voters))))
     return before._replace(trouble=_SPARE)
 
 
@@ -141,6 +143,6 @@ def is_source(peer: Profile, address: str, leader: Profile | None = None) -> boo
     return trust(peer) <= Trust.UNCONFIRMED or bool(leader and can_replace_leader(peer, leader))
 
 
-def status_of_copy(source: Profile, *, is_verified: bool) -> Finding:
+def status_of_copy(source: Profile, *, is_verified: bool) -> CopyStatus:
     """Return the status of a new copy. `is_verified`: its source has just won a vote."""
-    return Finding(abstains=not is_verified or trust(source) is not Trust.CONFIRMED)
+    return CopyStatus(abstains=not is_verified or trust(source) is not Trust.CONFIRMED)

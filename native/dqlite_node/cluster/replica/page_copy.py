@@ -12,11 +12,11 @@ from collections.abc import Iterator, Sequence
 from dqlite_dbapi import Client, Error
 from dqlite_dbapi.backup.log_files import Damaged
 from dqlite_dbapi.errors import DAMAGED_PAGE
-from dqlite_dbapi.wire.log import PAGE, Assembly, Entry, MissingParts, read_transaction
+from dqlite_dbapi.wire.log import PAGE, ChunkTracker, Entry, MissingChunks, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
-from dqlite_node.data.base.reader import SUM, read_mark
-from dqlite_node.data.log.lease import loan
-from dqlite_node.data.log.reader import Files, RemoteFiles, piece_of
+from dqlite_node.data.base.reader import SUM, read_checkpoint
+from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.log.reader import Files, RemoteFiles, segment_at
 from dqlite_node.errors import FileDamaged, LogCut
 
 Pages = dict[int, bytes]
@@ -38,20 +38,20 @@ class PageCopy:
 
         That entry is committed, and in the asking member's log. Raises the client's errors.
         """
-        with loan(self._client, self._address):
+        with log_lease(self._client, self._address):
             return self._fetch(database, numbers, entry)
 
     def _fetch(self, database: str, numbers: Sequence[int], entry: int) -> Pages:
-        before = read_mark(self._theirs)
-        file_number = before.places.get(database)
+        before = read_checkpoint(self._theirs)
+        file_number = before.file_numbers.get(database)
         pages = {} if file_number is None else self._read_pages(f"base/{file_number}", numbers)
-        after = read_mark(self._theirs)
+        after = read_checkpoint(self._theirs)
         try:
             if before.index < entry:
                 pages |= self._written_since(before.index, database, numbers, entry)
             for number in from_log(self._theirs, database, numbers, entry, after.begun):
                 pages.pop(number, None)
-        except (FileDamaged, LogCut, MissingParts):
+        except (FileDamaged, LogCut, MissingChunks):
             pages = {}
         return pages
 
@@ -98,7 +98,7 @@ def from_log(files: Files, database: str, numbers: Sequence[int], after: int, la
     """
     pages: Pages = {}
     chunks: dict[int, Pages] = {}  # by entry
-    wanted, assembly = set(numbers), Assembly()
+    wanted, assembly = set(numbers), ChunkTracker()
     for entry in _entries(files, after, last):
         assembly.note_term(entry.term)
         if (transaction := read_transaction(entry)) is None:
@@ -106,13 +106,13 @@ def from_log(files: Files, database: str, numbers: Sequence[int], after: int, la
         completed = assembly.add(transaction)
         if transaction.database != database:
             continue
-        if transaction.place <= 1:  # earlier chunks were abandoned
+        if transaction.chunk <= 1:  # earlier chunks were abandoned
             chunks.clear()
         chunks[entry.index] = {
             n: bytes(transaction.pages[n]) for n in wanted & {*transaction.pages}
         }
         if completed is not None:
-            for index in (*completed.parts, entry.index):
+            for index in (*completed.chunks, entry.index):
                 pages |= chunks.pop(index)
             if (size := completed.last.size) is not None and size < numbers[-1]:
                 pages |= {n: _UNUSED for n in numbers if n > size}
@@ -122,7 +122,7 @@ def from_log(files: Files, database: str, numbers: Sequence[int], after: int, la
 def _entries(files: Files, after: int, last: int) -> Iterator[Entry]:
     """Yield the entries in (`after`, `last`]; LogCut or FileDamaged if one is lost."""
     while after < last:
-        segment, before = piece_of(files, after + 1, checksum=checksum), after
+        segment, before = segment_at(files, after + 1, checksum=checksum), after
         try:
             for entry in segment.entries(checksum) if segment else ():
                 if entry.index > after:
@@ -131,6 +131,6 @@ def _entries(files: Files, after: int, last: int) -> Iterator[Entry]:
                 if after == last:
                     return
         except Damaged as error:
-            raise files.damaged(error.file, error.how) from None
+            raise files.damaged(error.file, error.reason) from None
         if after == before:
             raise LogCut(f"the log does not have the entry {after + 1}")

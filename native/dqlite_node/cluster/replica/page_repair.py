@@ -30,8 +30,8 @@ from dqlite_node.data.checkpoint.page_check import (
     Damage,
     StoredDatabase,
     compare_at_start,
-    compare_doubted,
-    note_doubt,
+    compare_suspect,
+    write_suspicion,
 )
 from dqlite_node.data.history.store import History
 from dqlite_node.data.log.reader import LocalFiles
@@ -49,7 +49,7 @@ _NO_SUM = b"\xff" * SUM  #: see `_resize`
 _log = get_logger("dqlite_node")
 
 
-class Healer:
+class PageRepairer:
     """Repairs one member's pages. Hold the checkpointer's lock for each call, once that runs.
 
     `trouble` says what is damaged and why it is not repaired yet, or is "". `needs_copy`: the last
@@ -87,14 +87,14 @@ class Healer:
         self._damaged.clear()
         # The start itself names what else is wrong with the directory.
         with suppress(NodeError, OSError):
-            record = self._base.mark
+            record = self._base.checkpoint
             snapshot, _ = newest_snapshot(self._directory) or (0, None)
             if max(record.begun, snapshot) > record.index and any(compare_at_start(self._base)):
-                with self._base.shown():  # writes those pages again that a crash may have torn
+                with self._base.as_snapshot():  # rewrites pages that a crash may have torn
                     pass
             faults = compare_at_start(self._base)
             if is_alone:  # one fault decides, and the start may be repeated every few seconds
-                faults = islice(chain(filter(None, [compare_doubted(self._base)]), faults), 1)
+                faults = islice(chain(filter(None, [compare_suspect(self._base)]), faults), 1)
             for name, group in groupby(faults, lambda each: each.file.name):
                 self._set_damage(name, Damage.of(group))
             self._publish()
@@ -107,7 +107,7 @@ class Healer:
 
     def confirm(self, database: str, pages: Iterable[int]) -> bool:
         """Recheck suspect pages while no checkpoint runs; return whether one is damaged."""
-        record = self._base.mark
+        record = self._base.checkpoint
         if record.begun > record.index:  # a checkpoint has failed, and will be repeated
             return False
         file, known = StoredDatabase.at(self._base, database), self._damaged.get(database)
@@ -122,7 +122,7 @@ class Healer:
 
     def repair(self) -> None:
         """Try to repair all known damage, unless the last attempt was too recent."""
-        start, record = time.monotonic(), self._base.mark
+        start, record = time.monotonic(), self._base.checkpoint
         if start < self._next_attempt or record.begun > record.index:
             return
         self.needs_copy = False
@@ -181,7 +181,7 @@ class Healer:
 
     def _publish(self) -> None:
         damage = self.damage
-        note_doubt(self._base, damage)
+        write_suspicion(self._base, damage)
         if damage is None:
             self.trouble, self._failure, self.needs_copy = "", "", False
         elif self._failure or self.is_alone:
@@ -235,7 +235,7 @@ class Healer:
         for client, address, peer in self._sources(refusals):
             copy = PageCopy(client, address, LocalFiles(self._directory))
             try:
-                fetched = copy.fetch(file.name, missing, self._base.mark.index)
+                fetched = copy.fetch(file.name, missing, self._base.checkpoint.index)
             except NotSupportedError:
                 self._failure = (
                     f"another program hosts {address}, and does not support copying pages"

@@ -14,11 +14,11 @@ from pathlib import Path
 from dqlite_dbapi import Error
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.resync_request import (
-    Replacement,
-    damaged_mark,
-    forget_replacement,
-    read_replacement,
-    write_replacement,
+    ResyncRequest,
+    clear_resync,
+    read_resync,
+    resync_for_bad_record,
+    write_resync,
 )
 from dqlite_node.periodic import reason_of
 from dqlite_node.settings import Settings
@@ -34,13 +34,13 @@ class Resync:
     """
 
     def __init__(
-        self, settings: Settings, members: MemberList, replace: Callable[[Replacement], None]
+        self, settings: Settings, members: MemberList, replace: Callable[[ResyncRequest], None]
     ) -> None:
         """`replace` makes one attempt, in which it calls `abandon_data` and `end`."""
         self._directory = Path(settings.data_dir)
-        self.pending = read_replacement(self._directory)
+        self.pending = read_resync(self._directory)
         if self.pending is None and members.addresses:
-            self.pending = damaged_mark(self._directory)
+            self.pending = resync_for_bad_record(self._directory)
         self._members = members
         self._replace = replace
         self._failure = ""  # why the last attempt has failed
@@ -56,12 +56,12 @@ class Resync:
         cause = self._failure and f": {self._failure}"
         return f"{self.pending.reason}; it serves nothing until it has a copy from {sources}{cause}"
 
-    def tick(self, request: Replacement | None, *, is_serving: bool) -> None:
+    def tick(self, request: ResyncRequest | None, *, is_serving: bool) -> None:
         """Attempt a resync if one is pending or requested, and the backoff has expired."""
         now, request = time.monotonic(), self.pending or request
         if request is None or not self._members.addresses:
             if self.pending is None and self._needed_since < now:  # the damage has passed
-                forget_replacement(self._directory)
+                clear_resync(self._directory)
             self._failure, self._needed_since = "", math.inf
             if now > self._next_attempt + MAX_PAUSE:  # not sooner, or a bad disk copies nonstop
                 self._pause = MIN_PAUSE
@@ -73,7 +73,7 @@ class Resync:
         self._failure = ""
         try:
             if is_serving and not request.differs:  # it could not start again with a damaged log
-                write_replacement(self._directory, request)
+                write_resync(self._directory, request)
             self._replace(request)
         except (Error, OSError) as error:
             self._failure = reason_of(error)
@@ -81,9 +81,9 @@ class Resync:
             self._next_attempt = time.monotonic() + self._pause
             self._pause = min(2 * self._pause, MAX_PAUSE)
 
-    def abandon_data(self, request: Replacement) -> None:
+    def abandon_data(self, request: ResyncRequest) -> None:
         """Keep libdqlite from running on the old data again, even after a restart; OSError."""
-        write_replacement(self._directory, request)
+        write_resync(self._directory, request)
         self.pending = request
 
     def end(self) -> None:

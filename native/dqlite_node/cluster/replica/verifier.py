@@ -21,7 +21,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.cluster.replica import copy_rules
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.errors import ClusterError, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
@@ -55,7 +55,7 @@ class Verifier:
         settings: Settings,
         members: MemberList,
         is_caught_up: Callable[[], bool],
-        publish: Callable[[Finding, bool, bool], None],
+        publish: Callable[[CopyStatus, bool, bool], None],
         stopping: threading.Event,
     ) -> None:
         """`is_caught_up`: whether the member runs and has caught up.
@@ -138,7 +138,7 @@ class Verifier:
             self._store(self.status._replace(abstains=True))
 
     def _load(self) -> None:
-        self.status = self._stored = read_finding(self._directory)
+        self.status = self._stored = read_copy_status(self._directory)
         # Without a base, all data comes from the log, whose entries Raft itself compares.
         self.awaits_check = len(self._members.ids) > 1 and _has_base(self._directory)
         self._compared_at = -math.inf if self.awaits_check else time.monotonic()
@@ -151,14 +151,14 @@ class Verifier:
 
     def _apply(self) -> None:
         awaits_check = self.awaits_check or (self._is_on_hold and not self.status.is_withheld)
-        libdqlite.restrict_copy(is_withheld=self.status.is_withheld, is_awaited=awaits_check)
+        libdqlite.restrict_copy(is_withheld=self.status.is_withheld, awaits_check=awaits_check)
         self._publish(self.status, self.is_unchecked, self.refuses_clients)
 
-    def _store(self, status: Finding) -> None:
+    def _store(self, status: CopyStatus) -> None:
         self.status = status
         self._apply()  # even if the disk is full
         if status != self._stored:
-            write_finding(self._directory, status)
+            write_copy_status(self._directory, status)
             self._stored = status
 
     def _step(self) -> float:
@@ -229,7 +229,9 @@ class Verifier:
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
         return copy_rules.ends_wait(result, address, voters)
 
-    def _consult_peers(self, client: PeerClient, result: Verification, voters: set[str]) -> Finding:
+    def _consult_peers(
+        self, client: PeerClient, result: Verification, voters: set[str]
+    ) -> CopyStatus:
         """Return the last status, updated where it depends on the states of the other copies."""
         address, status = self._settings.address, self.status
         if self.is_unchecked and result.undecided and not status.is_undecided:
@@ -268,7 +270,7 @@ class Verifier:
         return result
 
     def _record(
-        self, status: Finding, version: int, entry: int = 0, *, is_compared: bool = False
+        self, status: CopyStatus, version: int, entry: int = 0, *, is_compared: bool = False
     ) -> None:
         """Store `status`, unless the member's data has changed since `version`.
 
@@ -295,6 +297,6 @@ def _difference(result: Verification, address: str) -> object:
 
 def _has_base(directory: Path) -> bool:
     try:
-        return Base(directory).mark.index > 0
+        return Base(directory).checkpoint.index > 0
     except (NodeStartError, OSError):
         return True

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import astuple, dataclass, replace
 from typing import Any
 
-from dqlite_dbapi.backup.checkpoint_file import decode_mark, encode_mark
+from dqlite_dbapi.backup.checkpoint_file import decode_checkpoint, encode_checkpoint
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_node.data.base.page_changes import Changes
 
@@ -15,49 +15,49 @@ _KEYS = ("index", "term", "begun", "changed", "configuration", "databases", "tra
 
 
 @dataclass(frozen=True)
-class Mark:
+class CheckpointRecord:
     """The state of the base after a checkpoint.
 
     `index`, `term`: of the last entry that the files contain. `begun`: the last entry that may be
     partly written. `configuration`: the member list in libdqlite's format, in hexadecimal, from the
-    entry `changed`. `databases`: their names, by file number. `transaction`: the entry of the last
-    transaction. `at`: its timestamp, or a later time if it has none (see `Transaction`).
+    entry `config_index`. `databases`: their names, by file number. `transaction`: the entry of the
+    last transaction. `at`: its timestamp, or a later time if it has none (see `Transaction`).
     """
 
     index: int = 0
     term: int = 0
     begun: int = 0
-    changed: int = 0
+    config_index: int = 0
     configuration: str = ""
     databases: tuple[str, ...] = ()
     transaction: int = 0
     at: int = 0
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> Mark:
+    def of(cls, values: Mapping[str, Any]) -> CheckpointRecord:
         """Rebuild it from `to_dict`; a missing key gets its default."""
         values = {**cls().to_dict(), **values, "databases": tuple(values["databases"])}
         return cls(*(values[key] for key in _KEYS))
 
     @classmethod
-    def from_json(cls, content: bytes) -> Mark:
+    def from_json(cls, content: bytes) -> CheckpointRecord:
         """Read the content of the file; ValueError if it is damaged."""
-        return cls.of(decode_mark(content))
+        return cls.of(decode_checkpoint(content))
 
     @property
-    def places(self) -> dict[str, int]:
+    def file_numbers(self) -> dict[str, int]:
         """The file number of each existing database."""
         return {name: number for number, name in enumerate(self.databases) if name != FREE_PLACE}
 
-    def up_to(self, begun: int) -> Mark:
+    def up_to(self, begun: int) -> CheckpointRecord:
         """Return the record for files in which entries up to `begun` may be partly written."""
         return replace(self, begun=max(begun, self.begun))
 
-    def at_end_of(self, changes: Changes) -> Mark:
+    def at_end_of(self, changes: Changes) -> CheckpointRecord:
         """Return the record advanced to the last entry of `changes`, with its member list."""
-        changed, members = changes.configuration or (self.changed, self.configuration)
+        config_index, members = changes.configuration or (self.config_index, self.configuration)
         last = replace(self, index=changes.index, term=changes.term)
-        return replace(last, changed=changed, configuration=members)
+        return replace(last, config_index=config_index, configuration=members)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the fields under their stored keys."""
@@ -65,4 +65,4 @@ class Mark:
 
     def to_json(self) -> bytes:
         """Return the content of the file."""
-        return encode_mark(self.to_dict())
+        return encode_checkpoint(self.to_dict())

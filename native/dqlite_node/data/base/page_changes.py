@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dqlite_dbapi.options import FREE_PLACE
-from dqlite_dbapi.wire.log import CHANGE, Assembly, Completed, Entry, read_transaction
+from dqlite_dbapi.wire.log import CHANGE, ChunkTracker, Completed, Entry, read_transaction
 
 #: Page contents, by file number and page number.
 PagesByFile = dict[int, dict[int, memoryview]]
@@ -94,7 +94,7 @@ class Changes:
         self.tombstones: PagesByFile = {}
         self._numbers = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
         self._free = [at for at, name in enumerate(databases) if name == FREE_PLACE]  # a heap
-        self._assembly = Assembly()
+        self._assembly = ChunkTracker()
         self._size = 0  # bytes of all entries
         self._chunk_pages = PageNumbers()  # of the last large transaction
         self._committed_chunks: set[int] = set()
@@ -109,11 +109,11 @@ class Changes:
         self._assembly.note_term(entry.term)
         self._size += len(entry.content)
         if transaction := read_transaction(entry):
-            if transaction.place or self._size > MAX_IN_MEMORY:
+            if transaction.chunk or self._size > MAX_IN_MEMORY:
                 self.contents = None
-            if transaction.place == 1:
+            if transaction.chunk == 1:
                 self._chunk_pages = PageNumbers()
-            if transaction.place:
+            if transaction.chunk:
                 self._chunk_pages.update(transaction.pages)
             if completed := self._assembly.add(transaction):
                 self._commit(completed)
@@ -146,9 +146,9 @@ class Changes:
             if self.contents is not None:
                 self.contents.setdefault(file_no, {}).update(transaction.pages)
         file = self.files.get(file_no) or self.files.setdefault(file_no, FileChange())
-        file.pages.update(self._chunk_pages if transaction.place else transaction.pages)
+        file.pages.update(self._chunk_pages if transaction.chunk else transaction.pages)
         file.size, file.last = transaction.size or file.size, transaction.entry
-        if transaction.place:
+        if transaction.chunk:
             self._committed_chunks.update(chunks, [transaction.entry])
 
     def contents_in(self, entries: Iterable[Entry]) -> PagesByFile:
@@ -159,7 +159,7 @@ class Changes:
             transaction = read_transaction(entry) if is_within else None
             if transaction is None or not transaction.pages:
                 continue
-            if transaction.place and entry.index not in self._committed_chunks:
+            if transaction.chunk and entry.index not in self._committed_chunks:
                 continue
             file_no = self._numbers.get(transaction.database)
             if file_no is not None and entry.index >= self.files[file_no].first:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dqlite_dbapi.backup import log_files
 from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import checksum, page_sums
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.directory.state_files import BASE
 from dqlite_node.data.log.reader import Files, run_on
 
@@ -18,10 +18,10 @@ COMMITTED = f"{BASE}/committed"
 _INT_SIZE = 8  #: bytes
 
 
-def read_mark(files: Files) -> Mark:
+def read_checkpoint(files: Files) -> CheckpointRecord:
     """Return the checkpoint record, an empty one if there is no base yet; or raise FileDamaged."""
-    values = run_on(files, log_files.read_mark)
-    return Mark.of(values) if values else Mark()
+    values = run_on(files, log_files.read_checkpoint)
+    return CheckpointRecord.of(values) if values else CheckpointRecord()
 
 
 def encode_committed(entry: int) -> bytes:

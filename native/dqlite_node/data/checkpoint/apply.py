@@ -26,9 +26,9 @@ from typing import Protocol
 
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.util.durable import sync, write_file
-from dqlite_dbapi.wire.log import PAGE, Entry, MissingParts
+from dqlite_dbapi.wire.log import PAGE, Entry, MissingChunks
 from dqlite_node.binding.libdqlite import find_damage, page_sums, suspect
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.database_file import BATCH_PAGES, DatabaseFile
 from dqlite_node.data.base.page_changes import Changes, FileChange, PagesByFile, now
 from dqlite_node.data.base.reader import encode_committed, read_committed
@@ -116,27 +116,27 @@ class Base:
         self._drops_damage = False
         self.folder = directory / BASE
         # Both are needed several times a second, and their cost grows with the number of databases.
-        self._parsed: tuple[bytes, Mark] | None = None
-        self._sized: tuple[Mark, int] | None = None
+        self._parsed: tuple[bytes, CheckpointRecord] | None = None
+        self._sized: tuple[CheckpointRecord, int] | None = None
 
     @property
-    def mark(self) -> Mark:
+    def checkpoint(self) -> CheckpointRecord:
         """The current checkpoint record; an empty one if there are no files."""
         path = self.folder / "mark"
         try:
             content, parsed = read_whole(path), self._parsed
             if parsed is None or parsed[0] != content:
-                parsed = self._parsed = content, Mark.from_json(content)
+                parsed = self._parsed = content, CheckpointRecord.from_json(content)
             return parsed[1]
         except FileNotFoundError:
-            return Mark()
+            return CheckpointRecord()
         except ValueError as error:
             raise damaged(path, str(error)) from error
 
     @property
     def last_entry(self) -> int:
         """Index of the last entry on disk, while libdqlite does not run; 0 without one."""
-        return self.last_entry_after(self.mark.index)
+        return self.last_entry_after(self.checkpoint.index)
 
     def last_entry_after(self, saved: int) -> int:
         """Like `last_entry`, but take the checkpoint's index from `saved`, not from its record."""
@@ -155,7 +155,7 @@ class Base:
     @property
     def cached_size(self) -> int:
         """`size`, measured once per checkpoint: the files do not change in between."""
-        record, sized = self.mark, self._sized
+        record, sized = self.checkpoint, self._sized
         if sized is None or sized[0] != record:
             sized = self._sized = record, self.size
         return sized[1]
@@ -178,7 +178,7 @@ class Base:
         if self.history is not None:
             self.history.reclaim_space()
         lag = min(self.kept_log, MIN_KEPT) if lag is None else lag
-        record = self.mark
+        record = self.checkpoint
         committed = max(committed, record.begun)
         segments = closed_segments(self._directory)
         new = [each for each in segments if record.index < each.last and each.first <= committed]
@@ -225,14 +225,16 @@ class Base:
         (self.folder / "committed").unlink(missing_ok=True)
 
     def accept_damaged_end(self) -> None:
-        """Let `shown` continue with a log whose end is lost or damaged."""
+        """Let `as_snapshot` continue with a log whose end is lost or damaged."""
         self.forget_committed()
         self._drops_damage = True
 
     def _committed(self) -> int:
         return read_committed(LocalFiles(self._directory))
 
-    def _advance(self, record: Mark, segments: list[Segment], target: int, limit: int) -> bool:
+    def _advance(
+        self, record: CheckpointRecord, segments: list[Segment], target: int, limit: int
+    ) -> bool:
         """Checkpoint up to the first entry from `target` on that is not in a chunked transaction.
 
         False if `segments` have none up to `limit`. The next call continues reading from there.
@@ -260,7 +262,7 @@ class Base:
                 if entry.index > changes.index and not is_done():
                     try:
                         changes.add(entry)
-                    except MissingParts as error:
+                    except MissingChunks as error:
                         self._changes = None
                         raise self._gap_error(f"before {entry.index}") from error
 
@@ -276,14 +278,14 @@ class Base:
             hint=damage_hint(self._directory),
         )
 
-    def _apply(self, record: Mark, changes: Changes, segments: list[Segment]) -> None:
+    def _apply(self, record: CheckpointRecord, changes: Changes, segments: list[Segment]) -> None:
         """Bring the base from `record` to the last entry of `changes`, which is in `segments`."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
         sync(self._directory)  # libdqlite may have closed a segment just now
         if record.begun == record.index:
             self._check_sizes(changes)
         if self.history is not None:
-            known = record.places.items()
+            known = record.file_numbers.items()
             old = {name: (at, changes.files[at]) for name, at in known if at in changes.files}
             self.history.keep_pages(record.to_dict(), changes.index, old)
         begun = record.up_to(changes.index)
@@ -309,7 +311,7 @@ class Base:
                 suspect(file_no, 1)
                 raise damaged(path, "it is missing, or truncated")
 
-    def _notify_store(self, record: Mark, entries: Mapping[int, int]) -> None:
+    def _notify_store(self, record: CheckpointRecord, entries: Mapping[int, int]) -> None:
         """Report to the store the last entry that each file contains, given by file number."""
         for file_no, entry in entries.items():
             if self._store is not None and record.databases[file_no] != FREE_PLACE:
@@ -347,7 +349,7 @@ class Base:
                     if len(file_numbers) > SYNC_BATCH:
                         file.begin_sync()
 
-    def _remove_unlisted(self, record: Mark) -> None:
+    def _remove_unlisted(self, record: CheckpointRecord) -> None:
         """Delete the files numbered beyond those in `record`, which must be on disk."""
         for name in os.listdir(self.folder):
             file_no = name.removesuffix(".sums")
@@ -359,7 +361,7 @@ class Base:
 
         This also adds the checksum to an older version's checkpoint record.
         """
-        record = self.mark
+        record = self.checkpoint
         names = [
             FREE_PLACE if DatabaseFile.is_tombstone(self.folder / str(file_no)) else name
             for file_no, name in enumerate(record.databases)
@@ -378,7 +380,7 @@ class Base:
         """
         damage = [
             f"{pages} of database {name!r}"
-            for file_no, name in enumerate(self.mark.databases)
+            for file_no, name in enumerate(self.checkpoint.databases)
             for pages in _page_ranges(DatabaseFile.accept_damage(self.folder / str(file_no)))
         ]
         segments = closed_segments(self._directory)
@@ -394,7 +396,7 @@ class Base:
         `held`: the last entry of a member that is catching up. The log is retained from there,
         unless its checkpointed portion is larger than the databases.
         """
-        index, segments = self.mark.index, closed_segments(self._directory)
+        index, segments = self.checkpoint.index, closed_segments(self._directory)
         kept = 2 * self.kept_log
         max_held = 0 if held is None else max(MAX_HELD, self.size)
         max_held += sum(each.weight for each in segments if each.last > index)
@@ -412,7 +414,7 @@ class Base:
     # --- libdqlite's view of it -------------------------------------------------------------------
 
     @contextmanager
-    def shown(self) -> Iterator[None]:
+    def as_snapshot(self) -> Iterator[None]:
         """Present the base to libdqlite as a snapshot, while it loads the directory.
 
         First repairs what a crash, or copying while pages changed, has left. NodeStartError if the
@@ -421,7 +423,7 @@ class Base:
         If the committed entries end within a large transaction, the snapshot stands for these as
         well. The member applies them one segment at a time, and libdqlite need not load them.
         """
-        saved, committed = self.mark.index, self._committed()
+        saved, committed = self.checkpoint.index, self._committed()
         repair_log(self._directory, saved, committed, drops_damage=self._drops_damage)
         sync(self._directory)
         self.adopt_snapshot()
@@ -429,16 +431,16 @@ class Base:
         self._free_removed()
         self.forget_committed()  # libdqlite may drop a damaged end
         remove_snapshots(self._directory)
-        record = self.mark
+        record = self.checkpoint
         end = record if self._changes is None else record.at_end_of(self._changes)
         if not end.index:
             yield
             return
         names = (
             f"{name}\0{self.folder / str(file_no)}\0".encode(errors="surrogateescape")
-            for name, file_no in record.places.items()
+            for name, file_no in record.file_numbers.items()
         )
-        header = _pack(BY_PATH, len(record.places))
+        header = _pack(BY_PATH, len(record.file_numbers))
         rest = _pack(record.at, record.index, end.index)
         self._write_snapshot(end, [header, *names, rest])
         try:
@@ -453,10 +455,10 @@ class Base:
         """
         self._changes = None
         segments = closed_segments(self._directory)
-        record, closed = self.mark, segments[-1].last if segments else 0
+        record, closed = self.checkpoint, segments[-1].last if segments else 0
         last = max(min(self._committed(), closed), record.begun)
         last = max(last, infer_committed([each for each in segments if each.last > last]))
-        while (record := self.mark).index < last:
+        while (record := self.checkpoint).index < last:
             new = [each for each in segments if each.last > record.index and each.first <= last]
             if record.index < record.begun:  # in one go, to match the history's undo file
                 target = record.begun
@@ -470,15 +472,15 @@ class Base:
                     raise self._gap_error(f"after {last}")
                 break  # a large transaction continues in entries that may not be committed
 
-    def _write_snapshot(self, record: Mark, content: Iterable[bytes]) -> None:
+    def _write_snapshot(self, record: CheckpointRecord, content: Iterable[bytes]) -> None:
         millis = int(time.time() * 1000)
         path = self._directory / f"snapshot-{record.term}-{record.index}-{millis}"
-        write_snapshot(path, record.changed, bytes.fromhex(record.configuration), content)
+        write_snapshot(path, record.config_index, bytes.fromhex(record.configuration), content)
 
     def write_snapshot(self) -> int:
         """Write a snapshot in libdqlite's format; return its last entry, 0 without a base."""
         remove_snapshots(self._directory)
-        record = self.mark
+        record = self.checkpoint
         if record.index:
             try:
                 self._write_snapshot(record, self._snapshot_content(record))
@@ -487,9 +489,9 @@ class Base:
                 raise
         return record.index
 
-    def _snapshot_content(self, record: Mark) -> Iterator[bytes]:
-        yield _pack(1, len(record.places))
-        for name, file_no in record.places.items():
+    def _snapshot_content(self, record: CheckpointRecord) -> Iterator[bytes]:
+        yield _pack(1, len(record.file_numbers))
+        for name, file_no in record.file_numbers.items():
             path = self.folder / str(file_no)
             text = name.encode(errors="surrogateescape")
             yield text.ljust(len(text) // 8 * 8 + 8, b"\0")
@@ -509,7 +511,7 @@ class Base:
         last entry of a running member, which reads the old files until it has loaded the snapshot.
         """
         newest = newest_snapshot(self._directory)
-        if newest is None or newest[0] <= self.mark.index:
+        if newest is None or newest[0] <= self.checkpoint.index:
             return False
         if applied is not None and newest[0] > applied:
             return False
@@ -524,7 +526,7 @@ class Base:
                 for number, content in pages:
                     file.write(number, content)
             check_database(new / str(file_no), newest[1])
-        record = Mark(
+        record = CheckpointRecord(
             snapshot.index,
             snapshot.term,
             snapshot.index,
@@ -542,8 +544,8 @@ class Base:
         self._changes = None
         remove_snapshots(self._directory)
         self._free_removed()
-        record = self.mark
-        self._notify_store(record, dict.fromkeys(record.places.values(), record.index))
+        record = self.checkpoint
+        self._notify_store(record, dict.fromkeys(record.file_numbers.values(), record.index))
         return True
 
 

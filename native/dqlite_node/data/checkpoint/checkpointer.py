@@ -24,7 +24,7 @@ from dqlite_node.settings import Settings
 STOP_TIMEOUT = 3.0  #: seconds; an unfinished checkpoint is repeated at the next start
 POLL_INTERVAL = 0.2  #: seconds; a writer can add 10 MB to the log in this time
 MAX_RETRY_DELAY = 10.0  #: seconds; up to this, a retry waits as long as the attempt took
-LOAN_FACTOR = 64  #: a lease retains this many times `kept_log`, even if the databases are small
+LEASE_FACTOR = 64  #: a lease retains this many times `kept_log`, even if the databases are small
 SNAPSHOT_TTL = 60.0  #: seconds for which a snapshot for members of other programs is kept
 SNAPSHOT_GRACE = 10.0  #: seconds for which it stays after that: libdqlite may be about to read it
 CLOSE_INTERVAL = 1.0  #: minimum seconds between early closes of a segment
@@ -34,7 +34,7 @@ BIG_DROP = 8 << 20  #: bytes of removed databases
 _log = get_logger("dqlite_node")
 
 
-class BaseKeeper:
+class Checkpointer:
     """Runs a member's checkpoints in a thread of its own.
 
     Hold `lock` to change the files from elsewhere. `trouble` says why checkpoints fail; `damage` is
@@ -93,7 +93,7 @@ class BaseKeeper:
         self._note_committed()
 
     def _note_committed(self) -> None:
-        if stored := libdqlite.stored():
+        if stored := libdqlite.stored_index():
             self.base.note_committed(stored)
 
     def _step(self) -> float:
@@ -115,11 +115,11 @@ class BaseKeeper:
 
     def _log_state(self) -> object:
         """Return all inputs of a run, without listing a folder; None if it also depends on time."""
-        if self._is_urgent or libdqlite.held() or libdqlite.has_loans():
+        if self._is_urgent or libdqlite.retained_index() or libdqlite.has_leases():
             return None
         removal = libdqlite.removed_bytes(), time.monotonic() < self._closed_at + CLOSE_INTERVAL
-        entries = libdqlite.committed(), libdqlite.stored(), libdqlite.settled()
-        return entries, libdqlite.last_part(), removal, [*map(_changed_at, self._watched)]
+        entries = libdqlite.commit_index(), libdqlite.stored_index(), libdqlite.complete_index()
+        return entries, libdqlite.last_chunk_index(), removal, [*map(_changed_at, self._watched)]
 
     def _note_failure(self, error: Exception) -> float:
         self.damage = error.message if isinstance(error, NodeStartError) else ""
@@ -128,7 +128,7 @@ class BaseKeeper:
 
     def _follow(self) -> bool:
         """Checkpoint and compact once; return whether more work may be waiting."""
-        committed = libdqlite.committed()
+        committed = libdqlite.commit_index()
         if self.base.adopt_snapshot(committed):
             _log.info("member %s has installed the databases of a snapshot", self._address)
         is_quiet, self._committed = committed == self._committed, committed
@@ -144,7 +144,7 @@ class BaseKeeper:
 
     def _held(self) -> int | None:
         """Return the first entry that others still need; None if there is none, or no space."""
-        held = min(filter(None, (libdqlite.held(), self._leased())), default=None)
+        held = min(filter(None, (libdqlite.retained_index(), self._leased())), default=None)
         return held if held and disk_space(self.directory, self._min_free).is_enough else None
 
     def _leased(self) -> int | None:
@@ -153,10 +153,10 @@ class BaseKeeper:
         They get all entries after the checkpoint (many, after an import), plus as much log as the
         databases are large. A reader that falls further behind would never finish.
         """
-        if not libdqlite.has_loans():
+        if not libdqlite.has_leases():
             return None
-        budget = max(self.base.size, min(LOAN_FACTOR * self.base.kept_log, MAX_HELD))
-        saved = self.base.mark.index
+        budget = max(self.base.size, min(LEASE_FACTOR * self.base.kept_log, MAX_HELD))
+        saved = self.base.checkpoint.index
         for segment in reversed(closed_segments(self.directory)):
             budget -= segment.weight if segment.last <= saved else 0
             if budget <= 0:
@@ -168,11 +168,11 @@ class BaseKeeper:
 
         It occupies the cache's spill file, and members without chunk support must start after it.
         """
-        saved, settled = self.base.mark.index, libdqlite.settled()
+        saved, settled = self.base.checkpoint.index, libdqlite.complete_index()
         now = time.monotonic()
-        libdqlite.note_base(saved)
+        libdqlite.set_checkpoint_index(saved)
         # The base also has to see the entry at which a transaction was abandoned.
-        ends = (libdqlite.last_part(), self.base.next_needed)
+        ends = (libdqlite.last_chunk_index(), self.base.next_needed)
         last = max((each for each in ends if saved < each <= settled), default=0)
         if not last:
             return False
@@ -194,7 +194,7 @@ class BaseKeeper:
     def _offer_snapshot(self) -> None:
         """Write a snapshot when a member of another program needs one, and remove it later."""
         if libdqlite.wants_snapshot():
-            while self.base.follow(libdqlite.settled(), lag=0):
+            while self.base.follow(libdqlite.complete_index(), lag=0):
                 pass
             libdqlite.offer_snapshot(self.base.write_snapshot())
             self._offered_until = time.monotonic() + SNAPSHOT_TTL

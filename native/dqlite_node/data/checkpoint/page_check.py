@@ -26,10 +26,10 @@ from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_errors import unreadable_hint
 
-STRETCH = 256  #: pages that are compared at a time
+RANGE_PAGES = 256  #: pages that are compared at a time
 STARTUP_PAGES = (48 << 20) // PAGE  #: pages that a start compares, besides each file's first
 #: A file in the base that names a damaged page. While it exists, a start compares all pages.
-DOUBTED = "doubted"
+SUSPECT_FILE = "doubted"
 #: Errors that concern a file's content. Others, such as a lack of descriptors, are raised.
 _BAD_SECTORS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
 _NAMED = re.compile(r"/base/(\d+)\b"), re.compile(r"\bpage ([1-9]\d{0,8})\b")
@@ -82,7 +82,7 @@ class StoredDatabase:
     @classmethod
     def at(cls, base: Base, name: str) -> StoredDatabase | None:
         """Return the database of this name, None if the base no longer has it."""
-        number = base.mark.places.get(name)
+        number = base.checkpoint.file_numbers.get(name)
         return None if number is None else cls(base.folder / str(number), name)
 
     @property
@@ -101,7 +101,7 @@ class StoredDatabase:
         pages, sums = self._sizes()
         return listed or max(-(-pages // PAGE), -(-sums // SUM), 1)
 
-    def compare(self, first: int, count: int = STRETCH) -> Damage | None:
+    def compare(self, first: int, count: int = RANGE_PAGES) -> Damage | None:
         """Compare some pages, as far as the database has them; with the first, also the sizes."""
         self._unreadable = ""
         total = self.page_count()
@@ -119,11 +119,11 @@ class StoredDatabase:
 
     def compare_all(self) -> Iterator[Damage]:
         """Yield what is wrong, range by range."""
-        return filter(None, map(self.compare, range(1, self.page_count() + 1, STRETCH)))
+        return filter(None, map(self.compare, range(1, self.page_count() + 1, RANGE_PAGES)))
 
     def compare_again(self, pages: Iterable[int]) -> Damage | None:
         """Compare the sizes, and the ranges that have some pages, given in ascending order."""
-        firsts = (number - (number - 1) % STRETCH for number in (1, *pages))
+        firsts = (number - (number - 1) % RANGE_PAGES for number in (1, *pages))
         return Damage.of(self.compare(first) for first, _ in groupby(firsts))
 
     def _wrong(self, first: int, count: int) -> list[int]:
@@ -177,22 +177,22 @@ def compare_at_start(base: Base) -> Iterator[Damage]:
     """
     is_doubted = read_suspicion(base) is not None
     left = STARTUP_PAGES
-    for name, number in base.mark.places.items():
+    for name, number in base.checkpoint.file_numbers.items():
         path = base.folder / str(number)
         if not is_doubted:
             file = StoredDatabase(path, name, bypasses_cache=False)
             count = max(min(left, file_size(path) // PAGE), 1)
             left -= count
-            firsts = range(1, count + 1, STRETCH)
-            if not any(file.compare(at, min(STRETCH, count + 1 - at)) for at in firsts):
+            firsts = range(1, count + 1, RANGE_PAGES)
+            if not any(file.compare(at, min(RANGE_PAGES, count + 1 - at)) for at in firsts):
                 continue
         yield from StoredDatabase(path, name).compare_all()
 
 
-def compare_doubted(base: Base) -> Damage | None:
-    """Verify the page that DOUBTED names, if any."""
+def compare_suspect(base: Base) -> Damage | None:
+    """Verify the page that SUSPECT_FILE names, if any."""
     number, page = (each.findall(read_suspicion(base) or "") for each in _NAMED)
-    for name, at in base.mark.places.items():
+    for name, at in base.checkpoint.file_numbers.items():
         if page and number[-1:] == [str(at)]:
             return StoredDatabase(base.folder / str(at), name).compare(int(page[0]), 1)
     return None
@@ -201,14 +201,14 @@ def compare_doubted(base: Base) -> Damage | None:
 def read_suspicion(base: Base) -> str | None:
     """Return the description of the suspected damage; None if there is none."""
     try:
-        return (base.folder / DOUBTED).read_text(errors="replace")
+        return (base.folder / SUSPECT_FILE).read_text(errors="replace")
     except FileNotFoundError:
         return None
 
 
-def note_doubt(base: Base, damage: Damage | None) -> None:
+def write_suspicion(base: Base, damage: Damage | None) -> None:
     """Record a damaged page for the next start and for readers of the files; None clears it."""
-    path = base.folder / DOUBTED
+    path = base.folder / SUSPECT_FILE
     with suppress(OSError):  # a full disk; the damage is found again when the page is read
         if damage is not None:
             what = f"page {damage.pages[0]}" if damage.pages else "the size"

@@ -35,7 +35,6 @@ from dqlite_node.data.directory.member_files import (
 )
 from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
 from dqlite_node.data.directory.state_files import (
-    ASIDE,
     BASE,
     CORRUPT,
     HISTORY,
@@ -45,6 +44,7 @@ from dqlite_node.data.directory.state_files import (
     MEMBERS_FILE,
     METADATA_FILES,
     NEXT,
+    QUARANTINE,
 )
 from dqlite_node.errors import NodeStartError
 from dqlite_node.pinned_directory import with_real_path
@@ -227,10 +227,10 @@ def remove_data(directory: Path) -> None:
             path.unlink()
 
 
-def put_aside(directory: Path) -> Path:
+def quarantine(directory: Path) -> Path:
     """Move the member's data to the quarantine folder, which is emptied first; return that."""
-    folder = directory / ASIDE
-    if not is_putting_aside(directory):
+    folder = directory / QUARANTINE
+    if not is_quarantining(directory):
         _clear_quarantine(directory)
         set_flag(folder / _UNFINISHED)
     move_files(data_files(directory), directory, folder)
@@ -245,7 +245,7 @@ def link_to_quarantine(directory: Path) -> Path:
     It is emptied first, and becomes a valid data directory. libdqlite must not run again until the
     member's data is replaced: it would change the linked files.
     """
-    folder = directory / ASIDE
+    folder = directory / QUARANTINE
     _clear_quarantine(directory)
     segments = set(log_files(directory))
     for path in (*data_files(directory), directory / INFO_FILE, directory / MEMBERS_FILE):
@@ -262,10 +262,10 @@ def link_to_quarantine(directory: Path) -> Path:
 
 
 def _clear_quarantine(directory: Path) -> None:
-    shutil.rmtree(directory / ASIDE, ignore_errors=True)
-    make_folder(directory / ASIDE, 0o700)
+    shutil.rmtree(directory / QUARANTINE, ignore_errors=True)
+    make_folder(directory / QUARANTINE, 0o700)
     if is_secured(directory):
-        mark_secured(directory / ASIDE)
+        mark_secured(directory / QUARANTINE)
 
 
 def _link_or_copy(source: Path | str, target: Path | str) -> None:
@@ -275,15 +275,15 @@ def _link_or_copy(source: Path | str, target: Path | str) -> None:
         shutil.copy2(source, target)
 
 
-def is_putting_aside(directory: Path) -> bool:
-    """Whether `put_aside` has begun, and not finished."""
-    return (directory / ASIDE / _UNFINISHED).exists()
+def is_quarantining(directory: Path) -> bool:
+    """Whether `quarantine` has begun, and not finished."""
+    return (directory / QUARANTINE / _UNFINISHED).exists()
 
 
-def finish_putting_aside(directory: Path) -> None:
-    """Complete an interrupted `put_aside`, since a partial log is useless."""
-    if is_putting_aside(directory):
-        put_aside(directory)
+def finish_quarantine(directory: Path) -> None:
+    """Complete an interrupted `quarantine`, since a partial log is useless."""
+    if is_quarantining(directory):
+        quarantine(directory)
 
 
 def data_files(directory: Path) -> list[Path]:

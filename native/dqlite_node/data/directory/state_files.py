@@ -67,14 +67,14 @@ INFO_FILE = _file("info.yaml", _MEMBERS)
 MEMBERS_FILE = _file("cluster.yaml", _MEMBERS)
 ORIGIN_FILE = _file("origin.yaml", _LINEAGE)
 REPLACED_FILE = _file("replaced.yaml", _LINEAGE)
-TAKERS_FILE = _file("parts.yaml", rb"\d{12}: \d|\A(\d+: \d+\n)+\Z|\A\{\}")
+CHUNK_SUPPORT_FILE = _file("parts.yaml", rb"\d{12}: \d|\A(\d+: \d+\n)+\Z|\A\{\}")
 TOKENS_FILE = _file("tokens.yaml", rb"\A- '?(\d+-)?[0-9a-f]{8}|\d-[0-9a-f]{32}", is_reserved=True)
 USERS_FILE = _file("users.json", rb'\A\[\d+, "[^"]*", \[', ending=_OR_NEW)
 SECURED_FILE = _file("member.secured")
 
 # Each of these exists until an operation is complete.
 JOIN_FILE = _file("join", _EMPTY, is_reserved=True)
-FOUNDING_FILE = _file("founding", _EMPTY, is_reserved=True)
+BOOTSTRAP_FILE = _file("founding", _EMPTY, is_reserved=True)
 MOVING_FILE = _file("moving", _EMPTY, is_reserved=True)
 RESTORING_FILE = _file("restoring", _EMPTY, is_reserved=True)
 OLD_DATA_FILE = _file("old-data", _EMPTY)  #: in NEXT, until the old data is gone
@@ -93,7 +93,7 @@ _file(SQL_SOCKET)
 
 BASE = _folder("base", ANY_NAME)
 NEW_BASE = _folder("base.new", ANY_NAME)
-ASIDE = _folder("older-copy", ANY_NAME)
+QUARANTINE = _folder("older-copy", ANY_NAME)
 HISTORY = _folder("history", rf"{_CLOSED}\..+|(all)?\.(clock|limit)|\.(before|landmarks|log)")
 COPY = _folder("copy")  #: another member's data, while it is fetched
 NEXT = _folder("next", is_reserved=True)  #: the same, while it replaces the member's

@@ -13,11 +13,11 @@ from contextlib import suppress
 from itertools import dropwhile
 from typing import NamedTuple
 
-from dqlite_dbapi.backup.log_files import Piece
+from dqlite_dbapi.backup.log_files import SegmentData
 from dqlite_dbapi.wire.log import VERSION_SIZE, Transaction, batch_end, intact
 from dqlite_node.binding.libdqlite import checksum
-from dqlite_node.data.base.reader import read_committed, read_mark
-from dqlite_node.data.log.reader import ALL, Files, LogReader, all_segments, piece_of
+from dqlite_node.data.base.reader import read_checkpoint, read_committed
+from dqlite_node.data.log.reader import ALL, Files, LogReader, all_segments, segment_at
 from dqlite_node.errors import FileDamaged, LogCut
 
 BATCH_BYTES = 1 << 23  #: bytes of pages that are yielded at a time
@@ -34,7 +34,7 @@ class _OpenSegment(NamedTuple):
     is_begun: bool
 
 
-class WholeLog:
+class LogScan:
     """One pass over a log.
 
     `last` is the last entry that was read; `torn` the segment, if it ends in an interrupted write.
@@ -54,7 +54,7 @@ class WholeLog:
         """Return the last entry that is known to have been on the disk."""
         entry = read_committed(self._files)
         with suppress(FileDamaged):
-            entry = max(entry, read_mark(self._files).begun)
+            entry = max(entry, read_checkpoint(self._files).begun)
         return entry
 
     def __iter__(self) -> Iterator[list[Transaction]]:
@@ -91,7 +91,7 @@ class WholeLog:
         """Raise FileDamaged if the member cannot have deleted the segment with the next entry."""
         closed, last = all_segments(self._files.names()).closed, self.last
         later = [each for each in closed if each.first > last + 1]
-        if later and (closed[0].last <= last or 0 < read_mark(self._files).index <= last):
+        if later and (closed[0].last <= last or 0 < read_checkpoint(self._files).index <= last):
             raise lost_entries(self._files, last + 1, later[0].first - 1)
 
     def _open_segments(self) -> Iterator[list[Transaction]]:
@@ -106,7 +106,7 @@ class WholeLog:
             if self.last >= self._until:
                 return
             opened = self._list_open()
-            segment = piece_of(self._files, self.last + 1, find=all_segments, checksum=checksum)
+            segment = segment_at(self._files, self.last + 1, find=all_segments, checksum=checksum)
             if segment is None or segment.last is not None or _last_entry(segment) > self.last:
                 continue  # the member has written or closed it meanwhile
             end = _Tail(segment, opened)
@@ -122,7 +122,7 @@ class WholeLog:
                 raise lost_entries(self._files, first, self._min_entry, list(opened))
             elif end.is_damaged or self.last < self._min_entry:
                 yield from held  # the damage explains why the log is short
-                raise self._files.damaged(segment.name, segment.damaged(self.last).how)
+                raise self._files.damaged(segment.name, segment.damaged(self.last).reason)
             else:
                 self.torn = segment.name  # a write that never ended, and so was not acknowledged
                 return
@@ -142,8 +142,8 @@ def lost_entries(files: Files, first: int, last: int, opened: Sequence[str] = ()
     return files.damaged("", f"its log lacks entries between {first} and {last}; see {names}")
 
 
-def _last_entry(segment: Piece) -> int:
-    return segment.place.entry + intact(segment.content, checksum)[1] - 1
+def _last_entry(segment: SegmentData) -> int:
+    return segment.position.entry + intact(segment.content, checksum)[1] - 1
 
 
 class _Tail:
@@ -152,7 +152,7 @@ class _Tail:
     `is_clean`: only zeros. `is_damaged`: a batch that no interrupted write can explain.
     """
 
-    def __init__(self, segment: Piece, opened: Mapping[str, _OpenSegment]) -> None:
+    def __init__(self, segment: SegmentData, opened: Mapping[str, _OpenSegment]) -> None:
         """`opened`: all open segments, in order, as they were before `segment` was read."""
         content = segment.content
         start = intact(content, checksum)[0]

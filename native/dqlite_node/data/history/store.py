@@ -43,7 +43,7 @@ from dqlite_node.data.history.retention import (
     Retention,
 )
 from dqlite_node.data.history.undo_pages import LostPages, OldPages, encode_undo, read_undo
-from dqlite_node.data.log.packed_segment import Landmark, PackedSegment, Seal
+from dqlite_node.data.log.packed_segment import Codec, Landmark, PackedSegment
 from dqlite_node.data.log.reader import ALL, Files, LocalFiles, LogReader, all_segments, read_packed
 from dqlite_node.data.log.segments import Segment, read_segment
 from dqlite_node.errors import FileDamaged, NodeStartError
@@ -80,7 +80,7 @@ class History:
         self._local = LocalFiles(directory)
         self._is_wanted = limit != 0
         self._retention = Retention(directory, limit, min_free)
-        self._codec = Seal()
+        self._codec = Codec()
         self._files: dict[str, KeptFile | None] = {}  # by name, as last listed
         self._used: int | None = None  # bytes of those
         self._reason = ""  # the content of the file LIMIT
@@ -223,7 +223,7 @@ class History:
             meta = {"landmarks": rows}
             name = f"{segment.path.name}.{LANDMARKS}"
             self._write(name, PackedSegment(segment.first, segment.last, [], meta))
-        has_chunks = any(each.place for each in transactions)
+        has_chunks = any(each.chunk for each in transactions)
         is_large = segment.path.stat().st_size > LARGE_ENTRY * (segment.last - segment.first + 1)
         if last == segment.last and (has_chunks or is_large):
             kind = CHUNKED if has_chunks else SEGMENT

@@ -21,7 +21,7 @@ from dqlite_dbapi.wire.log import PAGE, Transaction, listed_pages
 from dqlite_node.data.base.database_file import file_size, sums_of
 from dqlite_node.data.base.page_changes import FileChange, PageNumbers
 from dqlite_node.data.base.reader import SUM, wrong_pages
-from dqlite_node.data.log.packed_segment import PackedSegment, Seal
+from dqlite_node.data.log.packed_segment import Codec, PackedSegment
 from dqlite_node.data.log.reader import Files, decode_packed
 
 MAX_UNCHUNKED = 1 << 23  #: bytes of pages in a file of one chunk, which earlier releases can read
@@ -96,7 +96,7 @@ def encode_undo(
     compresses: bool,
 ) -> Iterator[bytes]:
     """Yield the content of the file `name`, in chunks; `size`: bytes that the pages have."""
-    codec = Seal()
+    codec = Codec()
 
     def framed(chunk: PackedSegment, prefix: bytes = b"") -> bytes:
         data = codec.encode(name, chunk.encode(), compresses=compresses)

@@ -6,17 +6,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from dqlite_dbapi import Client, Error, Timeout
-from dqlite_dbapi.protocol.membership import DONE, LOAN, new_loan
+from dqlite_dbapi.protocol.membership import DONE, LEASE, new_lease
 
 
 @contextmanager
-def loan(client: Client, address: str) -> Iterator[None]:
+def log_lease(client: Client, address: str) -> Iterator[None]:
     """Hold a lease on a member's log during the block, and release it however the block ends.
 
     Raises the client's errors at the beginning only: a lease that cannot be ended expires.
     """
-    number, is_silent = new_loan(), False
-    client.read_file(address, LOAN, number, number + 1, bytes)
+    number, is_silent = new_lease(), False
+    client.read_file(address, LEASE, number, number + 1, bytes)
     try:
         yield
     except Timeout as error:

@@ -31,7 +31,7 @@ class WrongKey(FileDamaged):
     """The data needs another key, or none; or it is damaged, which is indistinguishable."""
 
 
-class Seal:
+class Codec:
     """Compresses data, and adds a checksum or, given a key, encrypts it."""
 
     def __init__(self, key_file: str | os.PathLike[str] | None = None) -> None:
@@ -128,7 +128,7 @@ class PackedSegment(NamedTuple):
         rows, pages = [], []
         for order, each in enumerate(self.transactions):
             database = databases.index(each.database)
-            kind = _CHUNK_KIND if each.place else int(each.kind)
+            kind = _CHUNK_KIND if each.chunk else int(each.kind)
             fields = (each.entry, each.at, each.rows, kind, database, each.size)
             rows.append((*fields, sorted(each.pages)))
             pages += [(database, number, order, page) for number, page in each.pages.items()]
@@ -138,8 +138,8 @@ class PackedSegment(NamedTuple):
         clocks = [(each.offset, int(each.elapsed)) for each in self.transactions]
         if any(map(any, clocks)):
             head[_CLOCKS] = clocks
-        if any(each.place for each in self.transactions):
-            head[_CHUNKS] = [(e.place, e.commits, int(e.kind)) for e in self.transactions]
+        if any(each.chunk for each in self.transactions):
+            head[_CHUNKS] = [(e.chunk, e.commits, int(e.kind)) for e in self.transactions]
         text = json.dumps({**head, "transactions": rows}, separators=(",", ":"))
         return [text.encode(), b"\n", *(each[3] for each in pages)]
 
@@ -163,7 +163,7 @@ class PackedSegment(NamedTuple):
             index, at, changed, _, database, size, _ = row
             fields = (size, index, at, changed, Kind(kind))
             transactions.append(
-                Transaction(databases[database], own, *fields, place=chunk, commits=commits)
+                Transaction(databases[database], own, *fields, chunk=chunk, commits=commits)
             )
         for order, (offset, elapsed) in enumerate(head.pop(_CLOCKS, ())):
             if offset or elapsed:
@@ -190,11 +190,11 @@ class Landmark(NamedTuple):
             cls(each.at, each.database, 0, Kind.REMOVED)
             if each.removes
             else cls(
-                each.at, each.database, each.rows, each.kind | (Kind.LARGE if each.place else 0)
+                each.at, each.database, each.rows, each.kind | (Kind.LARGE if each.chunk else 0)
             )
             for each in transactions
             if each.commits and each.pages
-            if each.place or each.rows >= LANDMARK_ROWS or each.kind & Kind.DROPPED or each.removes
+            if each.chunk or each.rows >= LANDMARK_ROWS or each.kind & Kind.DROPPED or each.removes
         ]
 
 

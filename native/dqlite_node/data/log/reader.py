@@ -17,20 +17,20 @@ from typing import Any, Protocol, TypeVar
 
 from dqlite_dbapi import Client
 from dqlite_dbapi.backup.log_files import (
+    BatchPosition,
     Damaged,
     LogFiles,
-    Piece,
-    Place,
-    from_its_start,
-    read_piece,
+    SegmentData,
+    first_batch,
+    read_segment_at,
 )
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.wire import log
 from dqlite_dbapi.wire.log import PAGE, Segment, Segments, Transaction, is_open_segment
 from dqlite_node.data.directory.file_errors import reading
 from dqlite_node.data.directory.state_files import BASE, HISTORY
-from dqlite_node.data.log.lease import loan
-from dqlite_node.data.log.packed_segment import PackedSegment, Seal
+from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.log.packed_segment import Codec, PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
 T = TypeVar("T")
@@ -158,7 +158,7 @@ class RemoteFiles:
 
     def lease(self) -> AbstractContextManager[None]:
         """See `Files`."""
-        return loan(self._client, self._address)
+        return log_lease(self._client, self._address)
 
 
 class _Blocking:
@@ -186,13 +186,13 @@ def run_on(files: Files, flow: Callable[[LogFiles], Flow[T]]) -> T:
     except StopIteration as end:
         result: T = end.value
     except Damaged as error:
-        raise files.damaged(error.file, error.how) from None
+        raise files.damaged(error.file, error.reason) from None
     return result
 
 
-def piece_of(files: Files, entry: int, **options: Any) -> Piece | None:
-    """Call `read_piece`, with its options, on files that block."""
-    return run_on(files, lambda each: read_piece(each, entry, **options))
+def segment_at(files: Files, entry: int, **options: Any) -> SegmentData | None:
+    """Call `read_segment_at`, with its options, on files that block."""
+    return run_on(files, lambda each: read_segment_at(each, entry, **options))
 
 
 def read_packed(files: Files, name: str) -> PackedSegment:
@@ -210,7 +210,7 @@ def read_packed(files: Files, name: str) -> PackedSegment:
 def decode_packed(files: Files, name: str, content: bytes) -> PackedSegment:
     """Decode the content of a history file; or raise FileDamaged."""
     try:
-        return PackedSegment.decode(Seal().decode(name, content))
+        return PackedSegment.decode(Codec().decode(name, content))
     except ArchiveError:
         raise files.damaged(name, "it does not match its checksum") from None
 
@@ -231,7 +231,7 @@ class LogReader:
         self._files = files
         self._checksum = checksum
         #: Name and first entry of the segment that was read last, and how far it was read.
-        self._cursor = "", 0, Place(0, 0)
+        self._cursor = "", 0, BatchPosition(0, 0)
         self._listed: list[Segment] = []  # the closed segments that this call of `read` has seen
 
     def read(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
@@ -269,15 +269,15 @@ class LogReader:
         wanted = [each for each in packed.transactions if after < each.entry <= until]
         return min(packed.last, until), wanted
 
-    def _start_position(self, name: str, first: int, entry: int) -> Place:
+    def _start_position(self, name: str, first: int, entry: int) -> BatchPosition:
         """Return where to begin in a segment to find `entry`."""
         known_name, known_first, position = self._cursor
         # An empty open segment has the same first entry as the next one.
         is_same = first == known_first and (name == known_name or not is_open_segment(name))
         is_usable = is_same and position.entry <= entry and not name.endswith(".log")
-        return position if is_usable else from_its_start(name, first)
+        return position if is_usable else first_batch(name, first)
 
-    def _fetch(self, entry: int) -> Piece | None:
+    def _fetch(self, entry: int) -> SegmentData | None:
         """Read the segment that contains `entry`; list the files only if the last listing fails.
 
         With a long history, a listing takes far longer than a read. A file that is deleted during
@@ -289,8 +289,8 @@ class LogReader:
                 if first <= entry <= last:
                     position = begin(name, first)
                     content = self._files.read(name, position.offset - log.VERSION_SIZE)
-                    return Piece(name, first, last, position, content)
-        return piece_of(self._files, entry, find=self._list, begin=begin, checksum=self._checksum)
+                    return SegmentData(name, first, last, position, content)
+        return segment_at(self._files, entry, find=self._list, begin=begin, checksum=self._checksum)
 
     def _list(self, names: Iterable[str]) -> Segments:
         segments = all_segments(names)
@@ -298,7 +298,7 @@ class LogReader:
         return segments
 
     def _parse(
-        self, segment: Piece, after: int, until: int, limit: int
+        self, segment: SegmentData, after: int, until: int, limit: int
     ) -> tuple[int, list[Transaction]]:
         wanted: list[Transaction] = []
         size, last = 0, after
@@ -317,5 +317,5 @@ class LogReader:
                     break
         except Damaged as error:
             if last == after:
-                raise self._files.damaged(error.file, error.how) from None
+                raise self._files.damaged(error.file, error.reason) from None
         return last, wanted

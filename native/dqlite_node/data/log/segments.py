@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_dbapi import NodeInfo, Role
-from dqlite_dbapi.backup.log_files import Damaged, Piece, from_its_start
+from dqlite_dbapi.backup.log_files import Damaged, SegmentData, first_batch
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire import log
 from dqlite_node.binding.libdqlite import checksum
@@ -75,11 +75,11 @@ def open_segments(directory: Path) -> list[Path]:
 def read_segment(segment: Segment) -> Iterator[log.Entry]:
     """Read a closed segment; NodeStartError if it is damaged."""
     first, last, path = segment
-    data = Piece(path.name, first, last, from_its_start(path.name, first), read_whole(path))
+    data = SegmentData(path.name, first, last, first_batch(path.name, first), read_whole(path))
     try:
         yield from data.entries(checksum)
     except Damaged as error:
-        raise damaged(path, error.how) from None
+        raise damaged(path, error.reason) from None
 
 
 def write_segment(directory: Path, entries: Sequence[log.Entry]) -> None:
@@ -94,13 +94,13 @@ def infer_committed(segments: Sequence[Segment]) -> int:
 
     Without this, a member that has lost `base/committed` would load a whole transaction at startup.
     """
-    committed, assembly = 0, log.Assembly()
+    committed, assembly = 0, log.ChunkTracker()
     with suppress(NodeStartError):  # libdqlite reports the damage, or drops the log from there
         for entry in chain.from_iterable(map(read_segment, segments)):
-            with suppress(log.MissingParts):  # the transaction began before these segments
+            with suppress(log.MissingChunks):  # the transaction began before these segments
                 assembly.read(entry)
-            if len(assembly.parts) > CHUNK_WINDOW:
-                committed = assembly.parts[-1 - CHUNK_WINDOW]
+            if len(assembly.chunks) > CHUNK_WINDOW:
+                committed = assembly.chunks[-1 - CHUNK_WINDOW]
     return committed
 
 

@@ -19,22 +19,22 @@ from dqlite_node.data.directory.contents import (
     end_join,
     has_log,
     is_joining,
-    put_aside,
+    quarantine,
     read_identity,
     remove_data,
     write_identity,
 )
-from dqlite_node.data.directory.state_files import FOUNDING_FILE, METADATA_FILES
+from dqlite_node.data.directory.state_files import BOOTSTRAP_FILE, METADATA_FILES
 
 
-def found(identity: Identity, directory: Path) -> None:
+def bootstrap_cluster(identity: Identity, directory: Path) -> None:
     """Turn the directory of a joining member into that of a cluster with one voter.
 
-    NodeError if libdqlite refuses. After any error, call `undo_founding` before libdqlite runs.
+    NodeError if libdqlite refuses. After any error, call `undo_bootstrap` before libdqlite runs.
     """
     if has_log(directory):  # of an earlier member whose metadata is gone
-        put_aside(directory)
-    set_flag(directory / FOUNDING_FILE)
+        quarantine(directory)
+    set_flag(directory / BOOTSTRAP_FILE)
     remove_data(directory)
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.bind("@")  # where nobody else can connect
@@ -44,15 +44,15 @@ def found(identity: Identity, directory: Path) -> None:
         handle.recover(identity.id, identity.address)
     write_identity(directory, identity)
     end_join(directory)
-    clear_flag(directory / FOUNDING_FILE)
+    clear_flag(directory / BOOTSTRAP_FILE)
 
 
-def undo_founding(directory: Path) -> None:
+def undo_bootstrap(directory: Path) -> None:
     """Clean up after an interrupted bootstrap, whether ours or libdqlite's own."""
-    if (directory / FOUNDING_FILE).exists():
-        if is_joining(directory):  # otherwise `found` has failed after its last write
+    if (directory / BOOTSTRAP_FILE).exists():
+        if is_joining(directory):  # otherwise `bootstrap_cluster` has failed after its last write
             remove_data(directory)
-        clear_flag(directory / FOUNDING_FILE)
+        clear_flag(directory / BOOTSTRAP_FILE)
     elif data_files(directory) == [directory / METADATA_FILES[0]]:
         # libdqlite writes the first term, and then the first entry. With only the term it would
         # neither bootstrap the cluster again, nor ever have one.

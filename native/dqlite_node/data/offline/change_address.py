@@ -36,7 +36,7 @@ def is_alone(directory: Path, identity: Identity) -> bool:
     """
     if not has_data(directory) or is_joining(directory) or read_successor(directory, identity.id):
         return False
-    record = Base(directory).mark
+    record = Base(directory).checkpoint
     closed = (read_segment(each) for each in closed_segments(directory) if each.last > record.index)
     opened = (read_entries(read_whole(each), 0, checksum) for each in open_segments(directory))
     members = bytes.fromhex(record.configuration)

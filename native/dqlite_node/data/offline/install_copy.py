@@ -39,7 +39,7 @@ from dqlite_node.data.log.segments import (
 from dqlite_node.errors import NodeStartError
 
 
-def exchange(
+def install_copy(
     directory: Path,
     copy: Path,
     committed: int,
@@ -69,14 +69,14 @@ def exchange(
     if keeps_old:
         link_to_quarantine(directory)
     copy.rename(directory / NEXT)
-    finish_exchange(directory)
+    finish_install(directory)
     return True
 
 
 def _checkpoint_index(directory: Path) -> int:
     """Return the checkpoint's index; if its record is damaged, the entry before the log begins."""
     try:
-        return Base(directory).mark.index
+        return Base(directory).checkpoint.index
     except NodeStartError:
         if not (closed := closed_segments(directory)):
             raise
@@ -109,7 +109,7 @@ def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
     """Yield the entries of each closed segment that reaches `index`, and of the open ones."""
     closed = closed_segments(directory)
     yield from (read_segment(each) for each in closed if each.last >= index)
-    first = (closed[-1].last if closed else Base(directory).mark.index) + 1
+    first = (closed[-1].last if closed else Base(directory).checkpoint.index) + 1
     for content in map(read_whole, open_segments(directory)):
         yield read_entries(content, first, checksum)
         first += intact(content)[1]
@@ -118,7 +118,7 @@ def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
 def _term(directory: Path, index: int) -> int:
     """Return the term of an entry that the log has, or that is the last one in the base."""
     if _checkpoint_index(directory) == index:
-        return Base(directory).mark.term
+        return Base(directory).checkpoint.term
     for entry in chain.from_iterable(_segments(directory, index)):
         if entry.index == index:
             return entry.term
@@ -130,7 +130,7 @@ def is_unfinished(directory: Path) -> bool:
     return (directory / NEXT).exists() and not is_foreign(directory / NEXT)
 
 
-def finish_exchange(directory: Path) -> None:
+def finish_install(directory: Path) -> None:
     """Complete the installation of a copy, if one has begun."""
     if not is_unfinished(directory):
         return
@@ -139,7 +139,7 @@ def finish_exchange(directory: Path) -> None:
         sync(directory)  # for the name `next`, even if the member was killed after the renaming
         segments = closed_segments(new)
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
-        _raise_term(directory, max([Base(new).mark.term, *terms]))
+        _raise_term(directory, max([Base(new).checkpoint.term, *terms]))
         for name in (BASE, HISTORY):
             remove_own(directory / name)
         for path in log_files(directory):

@@ -27,7 +27,7 @@ def merge_segments(directory: Path) -> None:
     """Merge small segments, if there are many. libdqlite must not run."""
     _install_merged(directory)
     with suppress(NodeStartError, OSError):  # the start reports damage, and a full disk
-        saved = Base(directory).mark.index
+        saved = Base(directory).checkpoint.index
         # The last one stays, since it tells which entries the open segments have.
         old = [each for each in closed_segments(directory)[:-1] if each.last <= saved]
         groups = [group for group in _groups(old) if len(group) > 1]

@@ -22,12 +22,12 @@ from dqlite_dbapi import NodeInfo, Role
 from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.util.data_directory import directory_of
 from dqlite_dbapi.util.durable import sync, sync_tree
-from dqlite_dbapi.util.times import show_moment
+from dqlite_dbapi.util.times import format_time
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.checkpoint.page_check import Damage, StoredDatabase
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.directory.contents import (
     STAGING_HINT,
     DirectoryLock,
@@ -61,9 +61,9 @@ from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.segments import closed_segments, read_segment
 from dqlite_node.data.log.snapshots import drop_newest_snapshot
 from dqlite_node.data.manifest import check_not_mixed, open_for_changes
-from dqlite_node.data.offline.install_copy import finish_exchange
+from dqlite_node.data.offline.install_copy import finish_install
 from dqlite_node.data.offline.salvage_log import drop_damaged, restore_metadata
-from dqlite_node.data.resync_request import forget_replacement, read_replacement
+from dqlite_node.data.resync_request import clear_resync, read_resync
 from dqlite_node.errors import NodeError
 
 CONNECT_TIMEOUT = 1.0  #: seconds in which a running member accepts a connection
@@ -188,7 +188,7 @@ class Recovery:
     def _recover(self, chosen: Survivor) -> Identity:
         """Begin a cluster with a new id, which keeps the members of the lost one away."""
         open_for_changes(chosen.directory)
-        finish_exchange(chosen.directory)
+        finish_install(chosen.directory)
         # Without a limit: only the member knows its `kept_history`, and applies it when it runs.
         history = History(chosen.directory, sys.maxsize, None)
         if self._drops_damaged:
@@ -270,7 +270,7 @@ class Recovery:
         # libdqlite may change the files when it reads the log, so it gets a copy.
         with _copied(directory) as copy:
             open_for_changes(copy)
-            finish_exchange(copy)
+            finish_install(copy)
 
             def with_real_path(text: str) -> str:
                 return text.replace(str(copy), str(directory))
@@ -287,7 +287,7 @@ class Recovery:
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
-            replacement, state = read_replacement(copy), trust(read_finding(copy).profile)
+            replacement, state = read_resync(copy), trust(read_copy_status(copy).profile)
             return Survivor(
                 directory,
                 identity,
@@ -342,7 +342,7 @@ def _read(
 def _damaged_pages(directory: Path) -> str:
     """Compare all pages of a base without an unfinished checkpoint; describe the first damage."""
     base = Base(directory)
-    for name, number in base.mark.places.items():
+    for name, number in base.checkpoint.file_numbers.items():
         file = StoredDatabase(base.folder / str(number), name, bypasses_cache=False)
         if damage := Damage.of(file.compare_all()):
             return str(damage)
@@ -364,7 +364,7 @@ def _highest_term(directory: Path) -> int:
     for segment in reversed(closed_segments(directory)):
         if (term := max(entry.term for entry in read_segment(segment))) > 1:
             return term
-    return max(Base(directory).mark.term, 1)
+    return max(Base(directory).checkpoint.term, 1)
 
 
 def make_sole_member(
@@ -388,8 +388,8 @@ def make_sole_member(
         restore_metadata(directory, term)
     write_identity(directory, identity)
     end_join(directory)
-    forget_replacement(directory)
-    write_finding(directory, Finding())
+    clear_resync(directory)
+    write_copy_status(directory, CopyStatus())
     write_cluster(directory, [NodeInfo(identity.id, identity.address, int(Role.VOTER), False)])
 
 
@@ -424,7 +424,7 @@ def describe(survivor: Survivor) -> str:
         warning += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {e}" for e in (survivor.blocker, survivor.damaged_segment) if e)
     at, offset = survivor.last_commit
-    when = f", last commit {show_moment((at + (offset or 0)) / 1e6)}" if at else ""
+    when = f", last commit {format_time((at + (offset or 0)) / 1e6)}" if at else ""
     log = f"log term {term}, index {index}{when}"
     return f"{who} in {survivor.directory}: {log}{lost}{warning}{damage}"
 
@@ -479,7 +479,7 @@ def _handle(identity: Identity, directory: Path, history: History | None) -> Ite
     handle = Handle(identity.id, identity.address, str(directory))
     handle.set_option("set_auto_recovery", False)
     handle.set_option("set_snapshot_compression", False)
-    with closing(handle), Base(directory, history=history).shown():
+    with closing(handle), Base(directory, history=history).as_snapshot():
         yield handle
 
 

@@ -46,7 +46,7 @@ def _shorten(directory: Path) -> list[str]:
     ends = [segment.last for segment in closed_segments(directory)]
     opened = open_segments(directory)
     segments = [*closed, *opened]
-    saved = max((newest_snapshot(directory) or (0,))[0], Base(directory).mark.index)
+    saved = max((newest_snapshot(directory) or (0,))[0], Base(directory).checkpoint.index)
     reached = saved
     if opened and ends and ends[-1] < saved and not newest_snapshot(directory):
         # The last closed ones are lost, without which nobody knows what entries follow.

@@ -105,7 +105,7 @@ class FullMember:
     def __init__(self):
         self.committed = []
         self.transaction = Transaction()
-        self.session = SimpleNamespace(takes_many=True, address="", run_many=self._run_many)
+        self.session = SimpleNamespace(has_exec_many=True, address="", run_many=self._run_many)
 
     def execute(self, statement, items, *, implicit, send):
         return (yield from send(statement, items))

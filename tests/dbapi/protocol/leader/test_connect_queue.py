@@ -22,11 +22,11 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import (
-    Aside,
     GetWaiter,
     Open,
     Race,
     RaceResult,
+    SideFlow,
     Sleep,
     Wait,
     Waiter,
@@ -87,7 +87,7 @@ class Process(ScriptedCluster):
                     answer = Waiter(lambda: woken.append(True), None, thread)
                 elif isinstance(effect, Race):
                     answer = yield from self._first([self.task(f(), refusal) for f in effect.flows])
-                elif isinstance(effect, Aside):
+                elif isinstance(effect, SideFlow):
                     answer = yield from self.task(effect.flow, refusal)
                 elif isinstance(effect, bytes):
                     answer = self.answers(address, effect)
@@ -248,7 +248,7 @@ def test_a_hopeless_search_does_not_end_a_connection_that_came_late():
 def test_trouble_with_one_database_does_not_hold_up_another(error):
     def fail(session):
         yield from greet(session)
-        yield Sleep(session.patience)
+        yield Sleep(session.timeout)
         raise error
 
     process = Process(A, A, A)
@@ -315,8 +315,8 @@ def test_a_check_that_was_stopped_does_not_take_the_leader_for_silent():
 
 def test_a_login_is_not_wasted_on_a_member_that_opens_databases_slowly():
     def slowly(session):
-        yield Sleep(min(session.patience, 2))
-        if session.patience < 2:
+        yield Sleep(min(session.timeout, 2))
+        if session.timeout < 2:
             raise Timeout("slow")
         yield from greet(session)
 

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from dqlite_dbapi import Error, parse_options
-from dqlite_dbapi.replica_reads import CopyReader
+from dqlite_dbapi.replica_reads import ReplicaReader
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import Client, Target
@@ -34,7 +34,7 @@ class Tools:
     def __init__(self, target: Target) -> None:
         self._target = target
         self._writer: Client | None = None
-        self._readers: dict[str, CopyReader] = {}
+        self._readers: dict[str, ReplicaReader] = {}
 
     def connected(self) -> Client:
         """Return the client of the leader."""
@@ -50,7 +50,7 @@ class Tools:
         if address not in self._readers:
             target = self._target
             options = parse_options(target.addresses, target.database, **target.patient)
-            self._readers[address] = CopyReader(options, address)
+            self._readers[address] = ReplicaReader(options, address)
         found = self._readers[address].query(sql, (), AGE, 2.0)
         return None if found is None else found.take_all()[0]
 

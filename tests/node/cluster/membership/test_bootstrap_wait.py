@@ -12,7 +12,7 @@ from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node import ClusterJoinError, Node
 from dqlite_node.cluster.membership.join import waiting_weight
 from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
-from dqlite_node.process.stub_server import WaitingRoom
+from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.launchers import with_constants
@@ -48,7 +48,7 @@ def lacking_one(hosts, eventually):
     three.addresses.sort()  # the first one founds
     address = three.addresses[2]
     settings = Settings(address, address, "unused", None, 2, cluster=tuple(three.addresses))
-    with closing(WaitingRoom(waiting_weight(settings), 0, Profile)) as room:
+    with closing(StubServer(waiting_weight(settings), 0, Profile)) as room:
         room.bind(address)
         room.start()
         for number in (0, 1):

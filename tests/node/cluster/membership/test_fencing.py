@@ -62,7 +62,7 @@ def old(hosts, prepared, monkeypatch):
     monkeypatch.setattr(
         "dqlite_dbapi.protocol.leader.second_cluster.GRACE", 5.0
     )  # for a busy machine
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.LONGEST", 5.0)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.MAX_WAIT", 5.0)
     monkeypatch.setattr("dqlite_dbapi.nodestore._shared", OrderedDict())  # new clients
     four = hosts(4)
     four.addresses = list(prepared.addresses)

@@ -9,7 +9,7 @@ import pytest
 
 from dqlite_node import ClusterJoinError
 from dqlite_node.cluster.membership.join import waiting_weight
-from dqlite_node.process.stub_server import WaitingRoom
+from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.launchers import running_first, with_constants
@@ -109,7 +109,7 @@ def test_a_member_that_bootstraps_without_waiting(hosts):
     two = hosts(2)
     first, second = sorted(two.addresses)
     forced = Settings(second, second, "", None, 1, tuple(two.addresses), bootstrap=True)
-    room = WaitingRoom(waiting_weight(forced), failure_domain=0)
+    room = StubServer(waiting_weight(forced), failure_domain=0)
     room.bind(second)
     room.start()
     other = two.make(two.addresses.index(first))

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from dqlite_dbapi import Role, connect
-from dqlite_dbapi.embedded_member import leave_unused
+from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.options import parse
 from dqlite_node import App
 from dqlite_node.archive.restore import restore_member
@@ -104,7 +104,7 @@ def test_a_recovered_private_member_does_not_wait_for_its_own_commits(hosts, tmp
         )
         with closing(connect(url, autocommit=True, member_options=options)) as connection:
             connection.execute(sql)
-        leave_unused(one.directories[0])
+        detach_unused(one.directories[0])
 
     run_privately("CREATE TABLE book (title)")
     assert CliRunner().invoke(recover, [str(one.directories[0])]).exit_code == 0

@@ -150,7 +150,7 @@ def test_a_starting_member_gives_up_its_vote_unless_the_leader_is_unverified(
     manager = RoleManager(1, OWN, [], Targets(), GRACE)
     manager.tick(cluster)
     assert not manager.is_settled
-    for clock.now in (role_manager.PATIENCE + 1, role_manager.PATIENCE + 2):
+    for clock.now in (role_manager.ASSIGN_TIMEOUT + 1, role_manager.ASSIGN_TIMEOUT + 2):
         manager.tick(cluster)
     assert cluster.roles[OWN] == role
     assert manager.is_settled
@@ -172,6 +172,6 @@ def test_a_spare_that_still_shows_as_behind_waits_for_its_role(clock):
     manager = RoleManager(1, OWN, [], Targets(), GRACE)
     manager.tick(cluster)
     assert not manager.is_settled
-    clock.now = role_manager.PATIENCE + 1
+    clock.now = role_manager.ASSIGN_TIMEOUT + 1
     manager.tick(cluster)
     assert (manager.is_settled, cluster.roles[OWN]) == (True, Role.SPARE)

@@ -18,13 +18,13 @@ from dqlite_dbapi.snapshot import dump
 from dqlite_node import ClusterError, LocalCluster, Node
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica.base_copy import BaseCopy, lacks_log
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.data.manifest import open_for_changes
 from dqlite_node.data.offline import install_copy as exchange_module
-from dqlite_node.data.offline.install_copy import exchange, finish_exchange
+from dqlite_node.data.offline.install_copy import finish_install, install_copy
 from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.settings import Settings
@@ -102,12 +102,12 @@ def test_a_new_member_copies_no_log_that_is_in_the_files(three, eventually):
     """They have all closed segments once nobody writes."""
 
     def missing(directory):
-        return closed_segments(directory)[-1].last - Base(directory).mark.index
+        return closed_segments(directory)[-1].last - Base(directory).checkpoint.index
 
     write_much(three.addresses[:3], least=25)
     wait_until_level(three.addresses[:3])
     eventually(lambda: not any(map(missing, three.directories[:3])))
-    has = min(Base(each).mark.index for each in three.directories[:3])
+    has = min(Base(each).checkpoint.index for each in three.directories[:3])
     app = three.make(3, kept_log=KEPT)
     app.start()
     app.ready(60)
@@ -118,7 +118,7 @@ def test_a_new_member_copies_no_log_that_is_in_the_files(three, eventually):
 @pytest.mark.release
 def test_a_new_member_while_the_first_source_dies(three, eventually):
     write_much(three.addresses[:3], least=50)
-    eventually(lambda: all(Base(each).mark.index for each in three.directories[:3]))
+    eventually(lambda: all(Base(each).checkpoint.index for each in three.directories[:3]))
     follower = next(app for app in three.apps[:3] if app is not three.apps[three.leader()])
     app = three.make(3, kept_log=KEPT)
     app.start()
@@ -187,7 +187,7 @@ def pair(stopped, tmp_path):
     copy.mkdir()
     shutil.copytree(base.folder, copy / "base")
     for segment in closed_segments(tmp_path / "new"):
-        if segment.last > base.mark.index:
+        if segment.last > base.checkpoint.index:
             shutil.copy(segment.path, copy)
     return tmp_path / "old", copy
 
@@ -200,7 +200,7 @@ def test_a_member_that_has_more_keeps_its_data(pair):
     """Others may count on its entries."""
     old, copy = pair
     before = content(old)
-    assert not exchange(old, copy, Base(old).last_entry - 1)
+    assert not install_copy(old, copy, Base(old).last_entry - 1)
     assert content(old) == before
 
 
@@ -210,7 +210,7 @@ def test_a_copy_is_on_disk_before_the_old_data_goes(pair, monkeypatch):
         syncs(monkeypatch) as synced,
         killed_at(1, [(exchange_module, "_raise_term")], monkeypatch),
     ):
-        exchange(old, copy, 1000)
+        install_copy(old, copy, 1000)
     assert not synced.lacking(old, old / "next", *(old / "next").rglob("*"))
 
 
@@ -219,7 +219,7 @@ def test_an_exchange_that_is_killed_is_finished_later(pair, monkeypatch, tmp_pat
     old, copy = pair
     shutil.copytree(old, tmp_path / "expected")
     shutil.copytree(copy, tmp_path / "expected-copy")
-    assert exchange(tmp_path / "expected", tmp_path / "expected-copy", 1000)
+    assert install_copy(tmp_path / "expected", tmp_path / "expected-copy", 1000)
     expected = content(tmp_path / "expected")
     assert expected != content(old)
     calls = (
@@ -237,10 +237,10 @@ def test_an_exchange_that_is_killed_is_finished_later(pair, monkeypatch, tmp_pat
         shutil.copytree(old, tried)
         shutil.copytree(copy, tried / "copy")
         with killed_at(number, calls, monkeypatch):
-            exchange(tried, tried / "copy", 1000)
+            install_copy(tried, tried / "copy", 1000)
             is_done = True
         began = not (tried / "copy").exists()
-        finish_exchange(tried)
+        finish_install(tried)
         shutil.rmtree(tried / "copy", ignore_errors=True)
         assert content(tried) == (expected if began else content(old))
         shutil.rmtree(tried)
@@ -262,7 +262,7 @@ def interrupted(pair, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(exchange_module.Path, "rename", fail)
         with pytest.raises(OSError, match="as from a disk"):
-            exchange(old, copy, 1000)
+            install_copy(old, copy, 1000)
     Base(old).note_committed(1)  # as the member does, which runs on
     return old
 
@@ -283,7 +283,7 @@ def test_a_member_does_not_run_with_half_an_exchange(
 ):
     """Its process lives on after the error; here it has waited for room on the disk."""
     unfinished = interrupted / "next"
-    write_finding(unfinished, Finding(abstains=True))
+    write_copy_status(unfinished, CopyStatus(abstains=True))
     unfinished.rename(tmp_path / "next")
     flag = tmp_path / "there is room"
     launcher = running_first(FULL_DISK.format(flag=str(flag)))
@@ -295,7 +295,7 @@ def test_a_member_does_not_run_with_half_an_exchange(
         member.open_db("app")
         assert member.query("SELECT count(*) AS n FROM t") == [{"n": ROWS}]
         # It has read the finding of the new data, which a member without peers then drops.
-        eventually(lambda: read_finding(interrupted) == Finding())
+        eventually(lambda: read_copy_status(interrupted) == CopyStatus())
 
 
 def test_a_recovery_finishes_an_exchange(stopped, interrupted, make_node):
@@ -308,12 +308,14 @@ def test_a_recovery_finishes_an_exchange(stopped, interrupted, make_node):
 
 def test_a_copied_member_has_not_voted_in_a_later_term(pair):
     old, copy = pair
-    mark = Base(copy).mark
-    later = Mark(mark.index, 99, mark.index, mark.changed, mark.configuration, mark.databases)
+    mark = Base(copy).checkpoint
+    later = CheckpointRecord(
+        mark.index, 99, mark.index, mark.config_index, mark.configuration, mark.databases
+    )
     for segment in closed_segments(copy):
         segment.path.unlink()
     (copy / "base" / "mark").write_bytes(later.to_json())
-    assert exchange(old, copy, 1000)
+    assert install_copy(old, copy, 1000)
     files = (old / "metadata1", old / "metadata2")
     known = [struct.unpack("<4Q", path.read_bytes()) for path in files if path.exists()]
     _, _, term, vote = max(known, key=lambda each: each[1])

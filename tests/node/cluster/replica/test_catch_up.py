@@ -12,7 +12,7 @@ from dqlite_dbapi import Client, NoLeader, Role, connect
 from dqlite_node import LocalCluster, NodeNotRunningError
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica import catch_up
-from dqlite_node.data.directory.contents import put_aside
+from dqlite_node.data.directory.contents import quarantine
 from dqlite_node.data.directory.state_files import TOKENS_FILE
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
@@ -156,7 +156,7 @@ def test_a_kill_while_old_data_is_put_aside(make_node, monkeypatch):
         member.wait_ready()
         member.stop()
         with killed_at(4, [(Path, "rename")], monkeypatch):
-            put_aside(member.data_dir)
+            quarantine(member.data_dir)
         assert not list(member.data_dir.glob("metadata*"))
         member.start()
         member.wait_ready()
@@ -178,10 +178,8 @@ def test_a_member_is_behind_until_it_has_read_its_token(hosts, eventually):
 
 def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch, eventually):
     """Until it takes part again. It keeps its weight, and its place in the cluster."""
-    monkeypatch.setattr(catch_up, "LONGEST_LAG", 1.0)
-    never_behind = with_constants(
-        {"cluster.replica.catch_up.LONGEST_LAG": 86400}
-    )  # but for `watch`
+    monkeypatch.setattr(catch_up, "MAX_LAG", 1.0)
+    never_behind = with_constants({"cluster.replica.catch_up.MAX_LAG": 86400})  # but for `watch`
     with LocalCluster(3, launcher=never_behind) as cluster, Client(cluster.addresses) as client:
         watched, *others = cluster.members
         settings = Settings(

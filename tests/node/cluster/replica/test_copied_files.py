@@ -18,7 +18,7 @@ from dqlite_node import LocalCluster
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica import base_copy
 from dqlite_node.cluster.replica.base_copy import BaseCopy
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import DiskSpace
 from dqlite_node.data.log.segments import closed_segments, read_segment
@@ -49,7 +49,7 @@ def source(make_node, interposer, eventually):
         for _ in range(40):
             connection.execute("INSERT INTO t VALUES (randomblob(100000))")
         base = Base(member.data_dir)
-        eventually(lambda: base.mark.index == closed_segments(member.data_dir)[-1].last, 30)
+        eventually(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last, 30)
         eventually(lambda: closed_segments(member.data_dir)[0].first > 1, 30)
         yield member
 
@@ -131,7 +131,10 @@ def test_a_file_that_cannot_be_read_is_not_taken_for_a_short_one(copy, source, i
 @pytest.mark.parametrize("databases", [1, 5000], ids=["short", "longer than a part"])
 def test_the_checkpoint_record_is_replaced_between_two_requests(make_node, monkeypatch, databases):
     names = tuple(f"{number:0200}" for number in range(databases))
-    marks = [Mark(9, 1, 9, databases=names).to_json(), Mark(10, 1, 10, databases=names).to_json()]
+    marks = [
+        CheckpointRecord(9, 1, 9, databases=names).to_json(),
+        CheckpointRecord(10, 1, 10, databases=names).to_json(),
+    ]
     with make_node() as member, Client(member.address) as client:
         path = member.data_dir / "base" / "mark"
         path.parent.mkdir(exist_ok=True)
@@ -191,7 +194,7 @@ def name(first, last):
 def copied(copy, source):
     """Copy the log; return the names of the segments, and the contents of all entries."""
     copy.folder.mkdir()
-    copy._copy_log(source, "", Mark(), 0, None)
+    copy._copy_log(source, "", CheckpointRecord(), 0, None)
     segments = closed_segments(copy.folder)
     entries = [bytes(entry.content) for each in segments for entry in read_segment(each)]
     return [each.path.name for each in segments], entries

@@ -15,21 +15,21 @@ from dqlite_node.cluster.replica.copy_rules import (
     regains_vote,
     status_of_copy,
 )
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
-from dqlite_node.data.resync_request import Replacement
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
+from dqlite_node.data.resync_request import ResyncRequest
 
-EARLIER = Finding("the copies differ")
+EARLIER = CopyStatus("the copies differ")
 
 
 def test_a_member_copies_only_those_that_are_right_in_all_databases():
     found = Verification(1, tuple("abcs"), differing={"a": ("x",), "b": ("y",), "s": ("x",)})
-    assert conclude(found, "a", {*"abc"}, Finding()).replacement.sources == ("c",)
-    assert conclude(found, "c", {*"abc"}, EARLIER) == Finding()
+    assert conclude(found, "a", {*"abc"}, CopyStatus()).replacement.sources == ("c",)
+    assert conclude(found, "c", {*"abc"}, EARLIER) == CopyStatus()
 
 
 def test_nothing_is_replaced_if_each_member_differs_somewhere():
     found = Verification(1, tuple("abc"), differing={"a": ("x",), "b": ("y",), "c": ("z",)})
-    finding = conclude(found, "a", {*"abc"}, Finding())
+    finding = conclude(found, "a", {*"abc"}, CopyStatus())
     assert (finding.is_withheld, finding.replacement) == (False, None)
     assert "nothing is replaced" in finding.trouble
 
@@ -37,13 +37,18 @@ def test_nothing_is_replaced_if_each_member_differs_somewhere():
 def test_nothing_is_replaced_while_another_database_is_undecided():
     groups = {"y": (("a",), ("b",), ("c",))}
     found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
-    assert conclude(found, "a", {*"abc"}, Finding())[1:3] == (True, None)
-    assert conclude(found, "b", {*"abc"}, Finding())[1:3] == (False, None)
+    assert conclude(found, "a", {*"abc"}, CopyStatus())[1:3] == (True, None)
+    assert conclude(found, "b", {*"abc"}, CopyStatus())[1:3] == (False, None)
 
 
 @pytest.mark.parametrize(
     ("compared", "skipped", "expected"),
-    [("a", "bc", EARLIER), ("bc", "a", EARLIER), ("ab", "c", Finding()), ("abc", "", Finding())],
+    [
+        ("a", "bc", EARLIER),
+        ("bc", "a", EARLIER),
+        ("ab", "c", CopyStatus()),
+        ("abc", "", CopyStatus()),
+    ],
 )
 def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skipped, expected):
     found = Verification(1, tuple(compared), dict.fromkeys(skipped, "it is down"))
@@ -54,24 +59,24 @@ def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skip
 def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
     compared = tuple(sorted({*"abc"} - {*skipped}))
     found = Verification(1, compared, dict.fromkeys(skipped, "it is down"))
-    assert conclude(found, "a", {*"abc"}, Finding(abstains=True)).abstains is abstains
+    assert conclude(found, "a", {*"abc"}, CopyStatus(abstains=True)).abstains is abstains
 
 
 def test_a_copy_status_is_stored_without_its_replacement(tmp_path):
-    write_finding(tmp_path, Finding("it differs", True, Replacement("it differs", ("b",))))
-    assert read_finding(tmp_path) == Finding("it differs", True)
+    write_copy_status(tmp_path, CopyStatus("it differs", True, ResyncRequest("it differs", ("b",))))
+    assert read_copy_status(tmp_path) == CopyStatus("it differs", True)
     (tmp_path / "base/finding").write_text("{")
-    assert "cannot be read" in read_finding(tmp_path).trouble
-    write_finding(tmp_path, Finding())
+    assert "cannot be read" in read_copy_status(tmp_path).trouble
+    write_copy_status(tmp_path, CopyStatus())
     assert list((tmp_path / "base").iterdir()) == []
 
 
 def test_a_difference_that_no_majority_decides_lasts_while_a_voter_is_away():
-    before = Finding("the copies differ", is_undecided=True, abstains=True)
+    before = CopyStatus("the copies differ", is_undecided=True, abstains=True)
     without_voter = Verification(1, tuple("ab"), {"c": "it is down"})
     assert conclude(without_voter, "a", {*"abc"}, before) == before
     without_standby = Verification(1, tuple("abc"), {"s": "it runs an older version"})
-    assert conclude(without_standby, "a", {*"abc"}, before) == Finding(abstains=True)
+    assert conclude(without_standby, "a", {*"abc"}, before) == CopyStatus(abstains=True)
 
 
 def compared(**copies):
@@ -84,11 +89,13 @@ def compared(**copies):
     "later", [compared(a="y", b="x"), compared(a="y", b="y"), Verification(1, ("a",))]
 )
 def test_only_the_other_voters_can_clear_an_outvoted_copy(later, tmp_path):
-    write_finding(tmp_path, conclude(compared(a="y", b="x", c="x"), "a", {*"abc"}, Finding()))
-    finding = conclude(later, "a", {*"abc"}, read_finding(tmp_path))
+    write_copy_status(
+        tmp_path, conclude(compared(a="y", b="x", c="x"), "a", {*"abc"}, CopyStatus())
+    )
+    finding = conclude(later, "a", {*"abc"}, read_copy_status(tmp_path))
     assert (finding.state, finding.outvoted_in) == (CopyState.DIFFERS, ("app",))
     assert finding.replacement is None
-    assert conclude(compared(a="x", b="x", c="x"), "a", {*"abc"}, finding) == Finding()
+    assert conclude(compared(a="x", b="x", c="x"), "a", {*"abc"}, finding) == CopyStatus()
 
 
 @pytest.mark.parametrize(

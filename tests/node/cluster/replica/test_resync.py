@@ -6,7 +6,7 @@ from dqlite_dbapi import NodeInfo, Role
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica.resync import Resync
 from dqlite_node.data.directory.contents import write_cluster
-from dqlite_node.data.resync_request import Replacement, read_replacement
+from dqlite_node.data.resync_request import ResyncRequest, read_resync
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
@@ -21,9 +21,9 @@ def test_it_keeps_its_data_and_says_why_if_the_copy_fails(tmp_path):
     write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
     settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []
     resync = Resync(settings, MemberList(settings), fail)
-    resync.tick(Replacement("damage, which may pass"), is_serving=True)
-    resync.tick(differs := Replacement("its copy differs", (OTHER,)), is_serving=True)
-    assert (attempts, read_replacement(tmp_path)) == ([differs], None)
+    resync.tick(ResyncRequest("damage, which may pass"), is_serving=True)
+    resync.tick(differs := ResyncRequest("its copy differs", (OTHER,)), is_serving=True)
+    assert (attempts, read_resync(tmp_path)) == ([differs], None)
     assert "the disk is too small" in resync.trouble
     resync.tick(None, is_serving=True)
     assert resync.trouble == ""
@@ -34,8 +34,8 @@ def test_a_restart_while_it_copies_for_damage_goes_on_with_that(tmp_path, monkey
     write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
     settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []
     running = Resync(settings, MemberList(settings), attempts.append)
-    running.tick(damage := Replacement("its log is damaged"), is_serving=True)
+    running.tick(damage := ResyncRequest("its log is damaged"), is_serving=True)
     Resync(settings, MemberList(settings), attempts.append).tick(None, is_serving=False)
     assert attempts == [damage, damage]
     running.tick(None, is_serving=True)  # the damage has passed
-    assert read_replacement(tmp_path) is None
+    assert read_resync(tmp_path) is None

@@ -15,9 +15,9 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.log.segments import closed_segments
-from dqlite_node.data.resync_request import Replacement, read_replacement, write_replacement
+from dqlite_node.data.resync_request import ResyncRequest, read_resync, write_resync
 from tests.support.forgery import (
     OPTIONS,
     RIGHT,
@@ -51,7 +51,7 @@ def given_payment(address, database="app"):
 
 
 def is_replaced(member):
-    return (member.data_dir / "older-copy").exists() and not read_replacement(member.data_dir)
+    return (member.data_dir / "older-copy").exists() and not read_resync(member.data_dir)
 
 
 def tool(*words):
@@ -135,7 +135,7 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
     groups = json.loads(done.stdout)["undecided"]["app"]
     assert sorted(groups) == sorted([[forged.address], [right.address]])
     execute(cluster.addresses, "CREATE TABLE it_still_serves (a)", database="visits")
-    wait_until(lambda: read_finding(forged.data_dir).is_suspect)
+    wait_until(lambda: read_copy_status(forged.data_dir).is_suspect)
     right.kill()  # this start does not make it the suspect
     right.start()
     assert read_payment(cluster.addresses) == RIGHT
@@ -157,18 +157,20 @@ def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothin
     away.kill()
     forge(forged.data_dir, RIGHT, WRONG)
     wait_until(lambda: all("the copies differ" in each.trouble for each in (forged, leader)), 90)
-    write_replacement(away.data_dir, Replacement("its files are damaged"))
+    write_resync(away.data_dir, ResyncRequest("its files are damaged"))
     away.start()
     wait_until(lambda: len(client.verify().compared) == 3, 60)
     assert given_payment(away.address) == RIGHT
-    assert read_finding(away.data_dir).abstains
+    assert read_copy_status(away.data_dir).abstains
     found = client.verify()
     assert (found.differing, list(found.undecided)) == ({}, ["app"])
-    write_replacement(forged.data_dir, Replacement("the operator has chosen the leader's copy"))
+    write_resync(forged.data_dir, ResyncRequest("the operator has chosen the leader's copy"))
     forged.kill()
     forged.start()
     wait_until(lambda: is_well(client), 120)
-    wait_until(lambda: {read_finding(each.data_dir) for each in cluster.members} == {Finding()}, 60)
+    wait_until(
+        lambda: {read_copy_status(each.data_dir) for each in cluster.members} == {CopyStatus()}, 60
+    )
     assert [given_payment(each) for each in cluster.addresses] == [RIGHT] * 3
 
 
@@ -180,7 +182,7 @@ def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
     for member in cluster.members:
         member.kill()
     forge(forged.data_dir, RIGHT, WRONG)
-    write_replacement(forged.data_dir, Replacement("its copy differs", (source.address,)))
+    write_resync(forged.data_dir, ResyncRequest("its copy differs", (source.address,)))
     forged.start()
     away.start()  # which is no source
     wait_until(lambda: "its copy differs" in forged.trouble)
@@ -284,7 +286,7 @@ def read_payment(addresses):
 def flip_bit(member, suffix):
     """Damage the last page of `app`, or with the suffix `.sums` its checksum."""
     base = Base(member.data_dir)
-    path = base.folder / f"{base.mark.places['app']}{suffix}"
+    path = base.folder / f"{base.checkpoint.file_numbers['app']}{suffix}"
     intact = path.read_bytes()
     with path.open("r+b") as file:
         file.seek(len(intact) - 1)
@@ -327,10 +329,10 @@ def test_an_outvoted_member_that_was_demoted_and_restarted_still_takes_a_copy(th
     member = cluster.members[(cluster.leader_index() + 1) % 3]
     member.kill()
     client.assign(member.id, Role.SPARE)
-    write_finding(member.data_dir, Finding("its copy differs", True, outvoted_in=("app",)))
+    write_copy_status(member.data_dir, CopyStatus("its copy differs", True, outvoted_in=("app",)))
     member.start()
     wait_until(lambda: is_replaced(member), 60)
-    wait_until(lambda: read_finding(member.data_dir) == Finding(abstains=True))
+    wait_until(lambda: read_copy_status(member.data_dir) == CopyStatus(abstains=True))
 
 
 def test_a_source_is_compared_with_the_leader_before_it_is_copied():
@@ -342,10 +344,10 @@ def test_a_source_is_compared_with_the_leader_before_it_is_copied():
         forged, new = (cluster.members[(at + each) % 3] for each in (1, 2))
         new.kill()
         forge(forged.data_dir, RIGHT, WRONG)
-        write_replacement(new.data_dir, Replacement("its files are damaged"))
+        write_resync(new.data_dir, ResyncRequest("its files are damaged"))
         new.start()
         assert given_payment(new.address) == RIGHT
-        assert read_finding(new.data_dir).abstains
+        assert read_copy_status(new.data_dir).abstains
 
 
 @pytest.fixture
@@ -378,11 +380,11 @@ def test_a_withheld_copy_serves_a_page_that_fits(pair):
     voter.kill()
     standby.kill()
     flip_bit(voter, "")
-    write_finding(standby.data_dir, Finding("its copy differs", is_withheld=True))
+    write_copy_status(standby.data_dir, CopyStatus("its copy differs", is_withheld=True))
     standby.start()
     voter.start()
     assert read_payment([voter.address]) == RIGHT
-    wait_until(lambda: read_finding(standby.data_dir) == Finding(), 60)
+    wait_until(lambda: read_copy_status(standby.data_dir) == CopyStatus(), 60)
 
 
 def test_verify_has_damage_repaired_or_fails(pair):
@@ -459,7 +461,7 @@ def test_a_page_that_only_its_source_vouches_for_costs_the_copy_its_vote(pair):
     repairs = [flip_bit(voter, ""), flip_bit(voter, ".sums")]
     assert client.verify().is_verified
     assert all(is_repaired() for is_repaired in repairs)
-    assert read_finding(voter.data_dir).abstains
+    assert read_copy_status(voter.data_dir).abstains
 
 
 def test_a_disputed_copy_is_kept_when_its_member_falls_behind(pair, caplog):
@@ -479,7 +481,7 @@ def test_a_disputed_copy_is_kept_when_its_member_falls_behind(pair, caplog):
     standby.start()
     wait_until(lambda: "no longer disputed" in caplog.text, 60)
     old = Base(standby.data_dir / "older-copy")
-    assert RIGHT in (old.folder / str(old.mark.places["app"])).read_bytes()
+    assert RIGHT in (old.folder / str(old.checkpoint.file_numbers["app"])).read_bytes()
 
 
 @pytest.mark.release
@@ -513,10 +515,10 @@ def test_two_suspects_do_not_wait_for_each_other(three):
         member.kill()
     forge(cluster.members[0].data_dir, RIGHT, WRONG, "other")
     for member in cluster.members[:2]:
-        finding = Finding("the copies differ", is_undecided=True, is_suspect=True)
-        write_finding(member.data_dir, finding)
+        finding = CopyStatus("the copies differ", is_undecided=True, is_suspect=True)
+        write_copy_status(member.data_dir, finding)
         member.start()
     wait_until(
-        lambda: not all(read_finding(it.data_dir).is_suspect for it in cluster.members[:2]), 60
+        lambda: not all(read_copy_status(it.data_dir).is_suspect for it in cluster.members[:2]), 60
     )
     assert read_payment(cluster.addresses) == RIGHT

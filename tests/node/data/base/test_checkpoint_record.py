@@ -6,18 +6,18 @@ import json
 
 import pytest
 
-from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
+from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.errors import FileDamaged
 
-MARK = Mark(17, 3, 19, 2, "01ab", ("app", "b\udcffcher"), 16, 1_700_000_000_000_000)
+MARK = CheckpointRecord(17, 3, 19, 2, "01ab", ("app", "b\udcffcher"), 16, 1_700_000_000_000_000)
 
 
 def is_refused(content):
     try:
-        Mark.from_json(content)
+        CheckpointRecord.from_json(content)
     except ValueError:
         return True
     return False
@@ -25,7 +25,7 @@ def is_refused(content):
 
 def test_each_flipped_bit_and_each_truncation_is_noticed():
     content = MARK.to_json()
-    assert Mark.from_json(content) == MARK
+    assert CheckpointRecord.from_json(content) == MARK
     flipped = [
         content[:at] + bytes([byte ^ 1 << bit]) + content[at + 1 :]
         for at, byte in enumerate(content)
@@ -43,15 +43,15 @@ def test_earlier_releases_read_it():
 def test_the_checkpoint_record_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
     path = tmp_path / "base" / "mark"
     path.parent.mkdir()
-    path.write_text(json.dumps(Mark(5, 1, 5, databases=("app",)).to_dict()))
-    mark = Base(tmp_path).mark
-    with Base(tmp_path).shown():
+    path.write_text(json.dumps(CheckpointRecord(5, 1, 5, databases=("app",)).to_dict()))
+    mark = Base(tmp_path).checkpoint
+    with Base(tmp_path).as_snapshot():
         assert path.read_bytes() == mark.to_json()
 
 
 def test_a_lost_checkpoint_record_is_not_that_of_an_empty_base(tmp_path):
-    assert read_mark(LocalFiles(tmp_path)) == Mark()
+    assert read_checkpoint(LocalFiles(tmp_path)) == CheckpointRecord()
     (tmp_path / "base").mkdir()
     (tmp_path / "base" / "0").touch()
     with pytest.raises(FileDamaged, match="base/mark is damaged: it is missing"):
-        read_mark(LocalFiles(tmp_path))
+        read_checkpoint(LocalFiles(tmp_path))

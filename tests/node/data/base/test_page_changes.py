@@ -9,7 +9,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from dqlite_dbapi.wire.log import COMMAND, PAGE, Assembly, Entry, MissingParts, read_transaction
+from dqlite_dbapi.wire.log import (
+    COMMAND,
+    PAGE,
+    ChunkTracker,
+    Entry,
+    MissingChunks,
+    read_transaction,
+)
 from dqlite_node import NodeStartError
 from dqlite_node.data.base.page_changes import PageNumbers
 from dqlite_node.data.checkpoint import apply as base_module
@@ -36,7 +43,10 @@ def pages(path):
 
 
 def databases(base):
-    return {name: pages(base.folder / str(place)) for name, place in base.mark.places.items()}
+    return {
+        name: pages(base.folder / str(place))
+        for name, place in base.checkpoint.file_numbers.items()
+    }
 
 
 def follow(base, committed):
@@ -60,9 +70,9 @@ def test_each_checkpoint_record_is_outside_of_transactions_and_has_all_before(se
     log.save(tmp_path, seed % 4 * 3 + 1)
     for committed in range(len(log.entries) + 1):
         follow(base, committed)
-        assert base.mark.index == base.mark.begun <= committed
-        assert databases(base) == log.states[base.mark.index]
-    assert base.mark.index == len(log.entries)
+        assert base.checkpoint.index == base.checkpoint.begun <= committed
+        assert databases(base) == log.states[base.checkpoint.index]
+    assert base.checkpoint.index == len(log.entries)
     assert not base.accept_damage()
 
 
@@ -74,7 +84,7 @@ def test_one_checkpoint_gives_the_same_file_numbers_as_many(seed, tmp_path):
     assert whole.follow(len(log.entries), lag=0)
     for committed in range(len(log.entries) + 1):
         follow(stepped, committed)
-    assert whole.mark == stepped.mark
+    assert whole.checkpoint == stepped.checkpoint
     assert databases(whole) == log.databases
 
 
@@ -116,7 +126,7 @@ def test_a_kill_between_any_two_system_calls(tmp_path, monkeypatch):
             is_done = True
         base = Base(tmp_path)
         base.repair()
-        assert databases(base) == log.states[base.mark.index], f"killed before call {number}"
+        assert databases(base) == log.states[base.checkpoint.index], f"killed before call {number}"
         follow(base, len(log.entries))
         assert databases(base) == log.databases
     assert number > 30
@@ -142,9 +152,9 @@ class Store:
 
     def settle(self, database, path, entry):
         self.check()
-        assert self.settled.get(database, 0) < entry <= self.base.mark.index
+        assert self.settled.get(database, 0) < entry <= self.base.checkpoint.index
         self.settled[database] = entry
-        assert pages(path) == self.log.states[self.base.mark.index][database]
+        assert pages(path) == self.log.states[self.base.checkpoint.index][database]
         if database in self.files:
             self.files[database][0].close()
         self.files[database] = path.open("rb"), dict(enumerate(pages(path), 1))
@@ -181,7 +191,7 @@ def test_a_log_that_lacks_the_beginning_of_a_transaction(tmp_path):
     log.save(tmp_path, 100)
     with pytest.raises(NodeStartError, match="lacks entries of the log before"):
         Base(tmp_path).follow(len(log.entries), lag=0)
-    assert not Base(tmp_path).mark.begun
+    assert not Base(tmp_path).checkpoint.begun
 
 
 def test_chunks_show_what_is_committed(tmp_path):
@@ -243,17 +253,17 @@ def entry(index, *arguments, **options):
 
 def test_a_chunk_number_counts_only_with_a_timestamp():
     found = read_transaction(entry(1, "a", {2: page(2, 0, 0)}, 7, commits=False, at=0))
-    assert (found.place, found.commits) == (0, True)
+    assert (found.chunk, found.commits) == (0, True)
 
 
 def test_the_last_chunk_has_the_size_of_the_first():
-    assembly = Assembly()
+    assembly = ChunkTracker()
     assert assembly.read(entry(4, "a", {1: page(1, 9, 0)}, 1, commits=False)) is None
-    assert assembly.read(entry(5, "b", {2: page(2, 0, 0)})).parts == ()
+    assert assembly.read(entry(5, "b", {2: page(2, 0, 0)})).chunks == ()
     assert assembly.first == 4
     last, parts = assembly.read(entry(6, "a", {9: page(9, 0, 0)}, 2))
     assert (last.size, list(last.pages), parts, assembly.first) == (9, [9], [4], 0)
-    with pytest.raises(MissingParts, match="3 chunks, but the log has only 1"):
+    with pytest.raises(MissingChunks, match="3 chunks, but the log has only 1"):
         assembly.read(entry(7, "a", {9: page(9, 0, 0)}, 3))
 
 
@@ -276,5 +286,5 @@ def test_no_checkpoint_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypat
         path.unlink() if left is None else os.truncate(path, left * size)
     with pytest.raises(NodeStartError, match="or truncated"):
         follow(base, len(log.entries))
-    assert base.mark.begun == first
+    assert base.checkpoint.begun == first
     suspect.assert_called_once_with(0, 1)

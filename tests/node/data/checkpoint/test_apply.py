@@ -108,7 +108,7 @@ def test_it_has_what_the_member_has(make_node, eventually, tmp_path):
             expected[name] = rows(tmp_path / name)
         eventually(lambda: closed_segments(member.data_dir)[0].first > 1)  # the log was cut
     follow(member.data_dir)  # what the member has closed when it stopped
-    mark = Base(member.data_dir).mark
+    mark = Base(member.data_dir).checkpoint
     assert sorted(mark.databases) == ["app", "other"]
     for place, name in enumerate(mark.databases):
         assert rows(member.data_dir / "base" / str(place)) == expected[name]
@@ -126,7 +126,7 @@ def test_a_checkpoint_is_less_than_what_may_be_left(directory, monkeypatch):
     base = Base(directory, kept)
     while base.follow(max(sizes)):
         pass
-    left = [size for last, size in sizes.items() if last > base.mark.index]
+    left = [size for last, size in sizes.items() if last > base.checkpoint.index]
     assert sum(left) <= kept * 5 // 4 + left[0]
 
 
@@ -141,7 +141,7 @@ def test_less_is_applied_after_an_attempt_that_failed(directory, monkeypatch):
             base.follow(last, lag=0)
     assert base.follow(first, lag=0)
     base.repair()
-    assert base.mark.index == last
+    assert base.checkpoint.index == last
     assert rows(directory / "base" / "0")
 
 
@@ -191,7 +191,7 @@ def test_a_backup_from_the_files_while_they_change(make_node, eventually, monkey
         writer = threading.Thread(target=write, args=[member.address])
         writer.start()
         try:
-            eventually(lambda: "app" in Base(member.data_dir).mark.databases)
+            eventually(lambda: "app" in Base(member.data_dir).checkpoint.databases)
             for number in range(3):
                 before = written
                 dump([member.address], tmp_path / str(number), "app", check=True)
@@ -212,7 +212,9 @@ def test_a_backup_goes_on_at_another_member(monkeypatch, eventually, tmp_path):
                 connection.execute("INSERT INTO t (b) VALUES (randomblob(100000))")
             expected = connection.execute("SELECT * FROM t").fetchall()
         first, second = {0, 1, 2} - {cluster.leader_index()}
-        eventually(lambda: all(Base(each.data_dir).mark.index > 70 for each in cluster.members))
+        eventually(
+            lambda: all(Base(each.data_dir).checkpoint.index > 70 for each in cluster.members)
+        )
         cluster.kill(first)
         received = []
 

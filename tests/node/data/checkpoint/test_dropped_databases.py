@@ -76,7 +76,7 @@ def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
         write([member.address], "next", "row of next")
     with make_node(node_id=None) as member, Client(member.address) as client:
         assert sorted(client.databases()) == ["first", "last", "next"]
-        assert FREE_PLACE not in Base(member.data_dir).mark.databases  # number reused
+        assert FREE_PLACE not in Base(member.data_dir).checkpoint.databases  # number reused
 
 
 def test_many_databases_come_and_go(make_node, eventually):
@@ -85,12 +85,12 @@ def test_many_databases_come_and_go(make_node, eventually):
             write([member.address], f"tenant_{number}", "row", size=20_000)
             if number >= 5:
                 drop([member.address], f"tenant_{number - 5}")
-        assert len(Base(member.data_dir).mark.databases) <= 7
+        assert len(Base(member.data_dir).checkpoint.databases) <= 7
         for number in range(55, 60):
             drop([member.address], f"tenant_{number}")
         base = Base(member.data_dir)
-        eventually(lambda: base.mark.places.keys() <= {MEMBERS_DATABASE})
-        eventually(lambda: len(list(base.folder.glob("*.sums"))) == len(base.mark.databases))
+        eventually(lambda: base.checkpoint.file_numbers.keys() <= {MEMBERS_DATABASE})
+        eventually(lambda: len(list(base.folder.glob("*.sums"))) == len(base.checkpoint.databases))
 
 
 @pytest.mark.parametrize("missed", [1, 50], ids=["by the log", "by a copy"])
@@ -103,7 +103,7 @@ def test_a_member_that_was_away(eventually, missed):
             write(cluster.addresses, name, "old row", 5, 100_000)
         away = (cluster.leader_index() + 1) % 3
         member = cluster.members[away]
-        eventually(lambda: "again" in Base(member.data_dir).mark.databases)
+        eventually(lambda: "again" in Base(member.data_dir).checkpoint.databases)
         cluster.kill(away)
         for name in ("gone", "again", "other"):
             client.drop_database(name)
@@ -161,10 +161,10 @@ def test_a_tombstone_with_a_name(make_node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Transaction, "removes", False)
         base.follow(base.last_entry, lag=0)
-    assert (base.folder / str(base.mark.places["gone"])).stat().st_size == PAGE
+    assert (base.folder / str(base.checkpoint.file_numbers["gone"])).stat().st_size == PAGE
     with make_node(node_id=None) as member, Client(member.address) as client:
         assert list(client.databases()) == ["stays"]
-        assert "gone" not in base.mark.databases
+        assert "gone" not in base.checkpoint.databases
 
 
 def test_a_backup_of_a_database_that_is_removed_meanwhile(
@@ -174,7 +174,7 @@ def test_a_backup_of_a_database_that_is_removed_meanwhile(
     monkeypatch.setattr(dump_module, "_LARGE", 0)
     with make_node(kept_log=KEPT) as member, Client(member.address) as client:
         write([member.address], "app", "row", 20, 100_000)
-        eventually(lambda: "app" in Base(member.data_dir).mark.databases)
+        eventually(lambda: "app" in Base(member.data_dir).checkpoint.databases)
         with pytest.raises(OperationalError, match="no database 'app'"):
             dump(
                 [member.address], tmp_path / "copy", "app",
@@ -277,7 +277,7 @@ def test_a_kill_while_files_are_replaced(stopped, monkeypatch, tmp_path, copied)
             follow(tried)
             is_done = True
         base = follow(tried)
-        places = base.mark.places
+        places = base.checkpoint.file_numbers
         places.pop(MEMBERS_DATABASE, None)
         found = {name: labels(base.folder / str(place)) for name, place in places.items()}
         assert found == moments[-1][1], f"killed before call {number}"

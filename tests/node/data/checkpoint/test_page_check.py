@@ -12,17 +12,17 @@ import pytest
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import NodeStartError
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.replica.page_repair import Healer
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.cluster.replica.page_repair import PageRepairer
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint import page_check
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.checkpoint.page_check import DOUBTED, STRETCH, Damage, StoredDatabase
+from dqlite_node.data.checkpoint.page_check import RANGE_PAGES, SUSPECT_FILE, Damage, StoredDatabase
 from dqlite_node.process.scrubber import Scrubber
 from dqlite_node.settings import Settings
 
-PAGES = 3 * STRETCH + 7
-MARK = Mark(5, 1, 5, databases=("app",))
+PAGES = 3 * RANGE_PAGES + 7
+MARK = CheckpointRecord(5, 1, 5, databases=("app",))
 
 
 @pytest.fixture
@@ -37,19 +37,19 @@ def file(tmp_path):
 
 
 @pytest.fixture
-def healer(file, tmp_path):
+def repairer(file, tmp_path):
     settings = Settings("127.0.0.1:1", "", str(tmp_path), None, 1)
-    return Healer(settings, MemberList(settings))
+    return PageRepairer(settings, MemberList(settings))
 
 
 @pytest.fixture
-def a_round(healer, tmp_path):
+def a_round(repairer, tmp_path):
     keeper = SimpleNamespace(lock=threading.Lock(), directory=tmp_path)
-    scrubber, clock = Scrubber(keeper, healer, bool, threading.Event()), [1e12]
+    scrubber, clock = Scrubber(keeper, repairer, bool, threading.Event()), [1e12]
 
     def run():
         clock[0] += 1e6
-        for _ in range(PAGES // STRETCH + 2):
+        for _ in range(PAGES // RANGE_PAGES + 2):
             scrubber.tick(clock[0])
 
     return run
@@ -64,7 +64,7 @@ def flip(path, offset):
 @pytest.mark.parametrize("seed", range(5))
 def test_exactly_the_changed_pages_are_found(file, seed):
     chance = random.Random(seed)
-    pages = sorted({1 + seed, STRETCH + seed, PAGES, *chance.sample(range(1, PAGES), 5)})
+    pages = sorted({1 + seed, RANGE_PAGES + seed, PAGES, *chance.sample(range(1, PAGES), 5)})
     for number in pages:
         path, size = chance.choice([(file.path, PAGE), (file.sums_path, 4)])
         flip(path, (number - 1) * size + chance.randrange(size))
@@ -79,40 +79,40 @@ def test_files_that_end_at_the_same_page(file):
     assert "sizes do not match" in damage.problem
 
 
-def test_a_start_compares_all_pages_only_after_a_suspicion(file, healer, monkeypatch):
-    monkeypatch.setattr(page_check, "STARTUP_PAGES", STRETCH + 10)
+def test_a_start_compares_all_pages_only_after_a_suspicion(file, repairer, monkeypatch):
+    monkeypatch.setattr(page_check, "STARTUP_PAGES", RANGE_PAGES + 10)
     flip(file.path, (PAGES - 1) * PAGE)
-    healer.examine()
-    file.path.with_name(DOUBTED).write_text("anything")
+    repairer.examine()
+    file.path.with_name(SUSPECT_FILE).write_text("anything")
     for _ in range(2):  # the second time it knows where to look
         with pytest.raises(NodeStartError, match=f"page {PAGES} does not.*recover --drop-damaged"):
-            healer.examine()
+            repairer.examine()
     flip(file.path, (PAGES - 1) * PAGE)
-    healer.examine()
-    assert not file.path.with_name(DOUBTED).exists()
+    repairer.examine()
+    assert not file.path.with_name(SUSPECT_FILE).exists()
 
 
-def test_a_sole_member_names_what_a_round_finds(file, healer, a_round):
+def test_a_sole_member_names_what_a_round_finds(file, repairer, a_round):
     a_round()
-    assert healer.trouble == ""
+    assert repairer.trouble == ""
     flip(file.path, 600 * PAGE)
     a_round()
-    assert "page 601 does not match" in healer.trouble
-    assert "recover --drop-damaged" in healer.trouble
-    assert "page 601 of database 'app'" in file.path.with_name(DOUBTED).read_text()
+    assert "page 601 does not match" in repairer.trouble
+    assert "recover --drop-damaged" in repairer.trouble
+    assert "page 601 of database 'app'" in file.path.with_name(SUSPECT_FILE).read_text()
 
 
-def test_no_snapshot_for_other_programs_has_a_damaged_page(file, healer, tmp_path):
+def test_no_snapshot_for_other_programs_has_a_damaged_page(file, repairer, tmp_path):
     flip(file.path, 600 * PAGE)
     with pytest.raises(NodeStartError, match="does not match its checksum"):
         Base(tmp_path).write_snapshot()
     keeper = SimpleNamespace(lock=threading.Lock(), directory=tmp_path)
-    Scrubber(keeper, healer, bool, threading.Event()).tick(0.0)  # long before its first round
-    assert "page 601 does not match" in healer.trouble
+    Scrubber(keeper, repairer, bool, threading.Event()).tick(0.0)  # long before its first round
+    assert "page 601 does not match" in repairer.trouble
 
 
-def test_a_page_that_a_checkpoint_has_begun_is_no_damage(file, healer, a_round):
+def test_a_page_that_a_checkpoint_has_begun_is_no_damage(file, repairer, a_round):
     file.path.with_name("mark").write_bytes(MARK.up_to(6).to_json())
     flip(file.path, 600 * PAGE)
     a_round()
-    assert healer.damage is None
+    assert repairer.damage is None

@@ -68,7 +68,7 @@ def killed(tmp_path_factory):
             with Client(address) as client:
                 last = client.inspect(address).entries
             base = Base(directory)
-            wait_until(lambda: base.mark.index == closed_segments(directory)[-1].last)
+            wait_until(lambda: base.checkpoint.index == closed_segments(directory)[-1].last)
             wait_until(lambda: closed_segments(directory)[0].first > 1)
             wait_until(lambda: base._committed() == last)
             member.kill()
@@ -155,7 +155,7 @@ def test_a_checkpoint_record_with_wrong_values(directory, change):
     path = directory / "base" / "mark"
     path.write_text(f"{path.read_text()[:-1]}, {change}}}")
     with pytest.raises(NodeStartError, match="base/mark is damaged"):
-        Base(directory).mark  # noqa: B018
+        Base(directory).checkpoint  # noqa: B018
 
 
 def test_a_database_that_is_larger_than_the_address_space(directory, rows):

@@ -13,7 +13,7 @@ import pytest
 from dqlite_dbapi import OperationalError, connect
 from dqlite_dbapi.util.data_directory import LOCK_FILE, SUBFOLDER
 from dqlite_node import App, Node
-from dqlite_node.data.directory.contents import put_aside
+from dqlite_node.data.directory.contents import quarantine
 from dqlite_node.data.directory.member_files import is_own
 from tests.support.directories import ENDINGS, content_of, put_files, script_in, sql_in
 
@@ -97,7 +97,7 @@ def test_later_files_among_the_members_are_left_alone(
         eventually(lambda: f"{flat}/users.json is not the member's" in caplog.text)
     command("dqlite_node", "recover", "--drop-damaged", flat)
     assert sql_in(flat, SELECT) == [(1,), (2,)]
-    put_aside(flat)
+    quarantine(flat)
     assert mine.items() <= content_of(flat).items()
 
 

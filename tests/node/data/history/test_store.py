@@ -146,7 +146,7 @@ def test_it_has_a_limit(make_node, eventually, tmp_path):
         moments = write_and_read(member.address, 150, 1)
         folder = member.data_dir / "history"
         base = Base(member.data_dir)
-        eventually(lambda: base.mark.index == closed_segments(member.data_dir)[-1].last)
+        eventually(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last)
         eventually(lambda: closed_segments(member.data_dir)[0].first > 1)
         eventually(lambda: list(folder.glob("*.before")))
         eventually(lambda: sum(files := file_sizes(folder).values()) <= limit + max(files))
@@ -224,16 +224,16 @@ def test_a_checkpoint_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     base = Base(directory, 0, History(directory, None, 0))
     last = base.last_entry
-    while "app" not in base.mark.databases:
+    while "app" not in base.checkpoint.databases:
         base.follow(last, lag=0)
-    moment, place = base.mark.at / 1e6, base.mark.databases.index("app")
+    moment, place = base.checkpoint.at / 1e6, base.checkpoint.databases.index("app")
     shutil.copy(directory / "base" / str(place), tmp_path / "expected")
     base.follow(last, lag=0)
     base.drop_segments()
     min((directory / "history").glob("*.log")).unlink()  # or the log alone would do
     with killed_at(1, [(base_module, "write_file")], monkeypatch):
         base.follow(last, lag=0)
-    assert list((directory / "history").glob(f"{base.mark.index:016}-*.before"))
+    assert list((directory / "history").glob(f"{base.checkpoint.index:016}-*.before"))
     restore_file(str(directory), "app", tmp_path / "then", moment)
     assert rows(tmp_path / "then") == rows(tmp_path / "expected")
     with killed_at(2, [(base_module, "write_file")], monkeypatch):
@@ -248,13 +248,13 @@ def test_a_recovery_keeps_the_history(stopped, monkeypatch, tmp_path):
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     base = Base(directory, 0, History(directory, None, 0))
     base.follow(base.last_entry, lag=0)
-    first = base.mark
+    first = base.checkpoint
     base.drop_segments()
     min((directory / "history").glob("*.log")).unlink()  # or the log alone would do
     base.note_committed(base.last_entry)
     with Recovery([directory], print) as recovery:
         recovery.carry_out(recovery.prepare())
-    assert Base(directory).mark.index > first.index
+    assert Base(directory).checkpoint.index > first.index
     later = [each for each in moments if each[0] * 1e6 > first.at]
     assert len(later) > 2
     for moment, expected in later:
@@ -276,7 +276,7 @@ def test_a_survey_reads_one_undo_file(stopped, monkeypatch):
         "read",
         lambda files, name, *part: names.append(name) or read(files, name, *part),
     )
-    assert survey(str(directory)).spans[0][0] < base.mark.at
+    assert survey(str(directory)).spans[0][0] < base.checkpoint.at
     steps = sorted((directory / "history").glob("*.before"))
     assert len(steps) > 1
     assert [name for name in names if "before" in name] == [f"history/{steps[0].name}"]

@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from dqlite_node.data.directory.contents import Identity, write_identity
-from dqlite_node.data.offline.bootstrap import found, undo_founding
+from dqlite_node.data.offline.bootstrap import bootstrap_cluster, undo_bootstrap
 from tests.support.syncs import syncs
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def test_a_founder_that_could_not_write_once_keeps_its_data(machines, eventually
 def test_the_flag_is_on_disk_before_the_data_and_goes_last(tmp_path, monkeypatch):
     (tmp_path / "join").touch()
     with syncs(monkeypatch) as synced:
-        found(Identity(7, "127.0.0.1:1", 0), tmp_path)
+        bootstrap_cluster(Identity(7, "127.0.0.1:1", 0), tmp_path)
     assert {"join", "founding"} in synced.names
     flags = [names & {"join", "founding"} for names in synced.names]
     assert flags[-2:] == [{"founding"}, set()]
@@ -59,5 +59,5 @@ def test_a_term_that_no_bootstrap_has_left_stays(tmp_path, node_id, folders):
     (tmp_path / "metadata1").write_bytes(FIRST_TERM)
     for name in folders:
         (tmp_path / name).mkdir()
-    undo_founding(tmp_path)
+    undo_bootstrap(tmp_path)
     assert (tmp_path / "metadata1").read_bytes() == FIRST_TERM

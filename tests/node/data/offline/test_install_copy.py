@@ -7,11 +7,11 @@ import struct
 import pytest
 
 from dqlite_dbapi.wire.log import Segment, checksum
-from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import METADATA, closed_segments, open_segments, read_segment
-from dqlite_node.data.offline.install_copy import exchange
-from dqlite_node.data.resync_request import damaged_mark
+from dqlite_node.data.offline.install_copy import install_copy
+from dqlite_node.data.resync_request import resync_for_bad_record
 
 BARRIER = 2
 
@@ -27,7 +27,7 @@ def segment(terms):
 def member(directory, index, first, closed, opened=()):
     """Make a directory whose log begins at `first`, and has entries of these terms."""
     (directory / "base").mkdir(parents=True)
-    (directory / "base" / "mark").write_bytes(Mark(index, 1, index).to_json())
+    (directory / "base" / "mark").write_bytes(CheckpointRecord(index, 1, index).to_json())
     (directory / Segment.name_of(first, first + len(closed) - 1)).write_bytes(segment(closed))
     (directory / "open-1").write_bytes(segment(opened) + bytes(100))
     return directory
@@ -53,8 +53,8 @@ def own(tmp_path):
 @pytest.mark.parametrize("index", [2, 5], ids=["an older base", "a newer base"])
 def test_entries_that_the_copy_lacks_are_kept(own, index):
     copy = member(own / "copy", index, index + 1, [1] * (5 - index) + [2])
-    assert exchange(own, copy, 6, is_damaged=True)
-    assert Base(own).mark.index == index
+    assert install_copy(own, copy, 6, is_damaged=True)
+    assert Base(own).checkpoint.index == index
     expected = {3: 1, 4: 1, 5: 1, 6: 2, 7: 2, 8: 2}
     assert terms(own) == {entry: term for entry, term in expected.items() if entry > index}
 
@@ -64,35 +64,39 @@ def test_committed_entries_are_those_of_the_copy(own):
     copy = member(own / "copy", 2, 3, [1, 1, 1, 2, 2])
     (closed,) = closed_segments(own)
     closed.path.write_bytes(b"damage")
-    assert exchange(own, copy, 6, is_damaged=True)
+    assert install_copy(own, copy, 6, is_damaged=True)
     assert terms(own) == {3: 1, 4: 1, 5: 1, 6: 2, 7: 2, 8: 2}
 
 
 def test_entries_that_a_later_leader_has_replaced_are_dropped(own):
-    assert exchange(own, member(own / "copy", 5, 6, [2, 3]), 7, is_damaged=True)
+    assert install_copy(own, member(own / "copy", 5, 6, [2, 3]), 7, is_damaged=True)
     assert terms(own) == {6: 2, 7: 3}
 
 
 def test_an_uncommitted_entry_of_the_copy_replaces_nothing(own):
-    assert exchange(own, member(own / "copy", 5, 6, [2, 3]), 6, is_damaged=True)
+    assert install_copy(own, member(own / "copy", 5, 6, [2, 3]), 6, is_damaged=True)
     assert terms(own)[8] == 2
 
 
 def test_a_copy_that_does_not_reach_the_log_is_refused(own):
-    assert not exchange(own, member(own / "copy", 1, 2, [1]), 1, is_damaged=True)
-    assert (Base(own).mark.index, Base(own).last_entry) == (4, 8)
+    assert not install_copy(own, member(own / "copy", 1, 2, [1]), 1, is_damaged=True)
+    assert (Base(own).checkpoint.index, Base(own).last_entry) == (4, 8)
 
 
 @pytest.mark.parametrize("index", [2, 5], ids=["an older base", "a newer base"])
 def test_a_member_with_a_damaged_checkpoint_record_keeps_its_later_entries(own, index):
-    (own / "base" / "mark").write_bytes(Mark(4, 1, 4).to_json().replace(b": 4", b": 6"))
-    assert "base/mark is damaged" in damaged_mark(own).reason
+    (own / "base" / "mark").write_bytes(CheckpointRecord(4, 1, 4).to_json().replace(b": 4", b": 6"))
+    assert "base/mark is damaged" in resync_for_bad_record(own).reason
     copy = member(own / "copy", index, index + 1, [1] * (5 - index) + [2])
-    assert exchange(own, copy, 6, is_damaged=True)
-    assert (damaged_mark(own), Base(own).mark.index, terms(own)[8]) == (None, index, 2)
+    assert install_copy(own, copy, 6, is_damaged=True)
+    assert (resync_for_bad_record(own), Base(own).checkpoint.index, terms(own)[8]) == (
+        None,
+        index,
+        2,
+    )
 
 
 def test_no_copy_replaces_a_damaged_checkpoint_record_that_alone_numbers_the_log(own):
     (own / "base" / "mark").write_bytes(b"damage")
     closed_segments(own)[0].path.unlink()
-    assert damaged_mark(own) is None
+    assert resync_for_bad_record(own) is None

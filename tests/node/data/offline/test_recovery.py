@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
 from dqlite_node.__main__ import cli
-from dqlite_node.data.copy_status import Finding, write_finding
+from dqlite_node.data.copy_status import CopyStatus, write_copy_status
 from dqlite_node.data.offline import recovery
 from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
@@ -213,7 +213,7 @@ def test_an_intact_directory_is_chosen_over_a_damaged_one(twins, pattern):
 @pytest.mark.parametrize("flag", ["is_withheld", "is_undecided"])
 def test_a_directory_that_differs_is_the_second_choice(twins, flag):
     lines = []
-    write_finding(twins[0], Finding("it differs", **{flag: True}))
+    write_copy_status(twins[0], CopyStatus("it differs", **{flag: True}))
     with Recovery(twins, lines.append) as recovery:
         assert recovery.prepare().directory == twins[1]
     assert "its copy differed" in lines[0]
@@ -221,7 +221,9 @@ def test_a_directory_that_differs_is_the_second_choice(twins, flag):
 
 def test_the_suspect_of_a_dispute_is_the_second_choice(twins):
     for each in twins:
-        write_finding(each, Finding("they differ", is_undecided=True, is_suspect=each == twins[0]))
+        write_copy_status(
+            each, CopyStatus("they differ", is_undecided=True, is_suspect=each == twins[0])
+        )
     with Recovery(twins, print) as recovery:
         assert recovery.prepare().directory == twins[1]
 
