@@ -74,7 +74,7 @@ def create_db(config: Any, engine: Any, ident: str) -> None:
 
 @_for_dqlite(provision.drop_db)
 def drop_db(config: Any, engine: Any, ident: str) -> None:
-    """Empty the database of one process; dqlite cannot remove it."""
+    """Empty the database of one process."""
     follower = create_engine(engine.url.set(drivername=_DQLITE, database=ident))
     empty(follower)
     follower.dispose()
