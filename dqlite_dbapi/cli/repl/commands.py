@@ -20,6 +20,7 @@ from rich import filesize
 
 from dqlite_dbapi import NotSupportedError, Options, snapshot
 from dqlite_dbapi.cli import members
+from dqlite_dbapi.cli.backup import refuse_link
 from dqlite_dbapi.cli.csv_load.loader import import_csv
 from dqlite_dbapi.cli.load import csv_from_flags, csv_options, encoding_option
 from dqlite_dbapi.cli.repl.session import ShellSession
@@ -211,7 +212,8 @@ def _import(executor: ShellSession, arg: str) -> list[Output]:
 def _dump(executor: ShellSession, arg: str) -> list[Output]:
     """Copy the database into a SQLite file."""
     (path,) = split_words(arg, ".dump FILE", 1)
-    copied = snapshot.dump(executor.options, Path(path).expanduser())
+    refuse_link(target := Path(path).expanduser())
+    copied = snapshot.dump(executor.options, target)
     return _message(f"{path}: {copied.size} bytes from {copied.address}")
 
 

@@ -216,6 +216,14 @@ def pipe(run, books, tmp_path, monkeypatch):
         handler.close()
 
 
+def test_a_dump_does_not_replace_a_link(pipe, run, books, tmp_path):
+    link = tmp_path / "books.db"
+    assert run("link", link, books).exit_code == exit_status.DONE
+    content = link.read_bytes()
+    assert "is a link" in pipe(f".dump {link}").stderr
+    assert link.read_bytes() == content
+
+
 def test_statements_and_commands_from_a_pipe(pipe, tmp_path):
     done = pipe("SELECT title\nFROM book\nWHERE id = 1;\n.tables\nSELECT 'a;b' AS c; SELECT 7")
     assert done.exit_code == exit_status.DONE, done.stderr
