@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
+from dqlite_dbapi.protocol.change_versions import SeenChanges
 from dqlite_dbapi.protocol.identity import are_disjoint
-from dqlite_dbapi.protocol.seen_changes import SeenChanges
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger

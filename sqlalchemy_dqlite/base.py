@@ -25,10 +25,10 @@ from dqlite_dbapi.sql.identifiers import fold
 from . import internals
 from .active_migrations import note_raw_connection, note_second_connection, run_on_database_of
 from .alembic_plugin import register as register_with_alembic
+from .checks.ignored_options import warn_of_variant
 from .checks.keys_and_defaults import check_defaults, check_foreign_keys, read_row
 from .checks.missing_schema import raise_if_schema_is_missing
 from .checks.old_uuids import refuse_lost_uuids
-from .checks.other_dialects import warn_of_variant
 from .column_types import COLSPECS, REFLECTED_TYPES
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .embedded_member import MemberHolds

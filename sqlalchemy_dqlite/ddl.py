@@ -14,9 +14,9 @@ from sqlalchemy.sql.base import DialectKWArgs
 from sqlalchemy.sql.compiler import DDLCompiler
 from sqlalchemy.sql.expression import TypeClause
 
-from .checks.other_dialects import warn_of_options, warn_of_sequence, warn_of_variant
+from .checks.ignored_options import warn_of_options, warn_of_sequence, warn_of_variant
 from .column_types import stored_type
-from .server_defaults import translate_default
+from .postgresql_defaults import translate_default
 from .warn import warn_once
 
 _DQLITE_PREFIX, _SQLITE_PREFIX = "dqlite_", "sqlite_"

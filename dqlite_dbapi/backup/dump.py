@@ -23,15 +23,15 @@ from dqlite_dbapi.protocol.effects import Flow, Limit, SideFlow, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_at
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
 from dqlite_dbapi.protocol.login import is_refusal
-from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.replica_reads import no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import WORD, Request, Response
 from dqlite_dbapi.wire.frames import decode_header
 from dqlite_dbapi.wire.log import listed_pages
+from dqlite_dbapi.wire.primitives import U64
 from dqlite_dbapi.wire.requests import encode
-from dqlite_dbapi.wire.values import U64
 
 _FILES = 2
 #: From this size in bytes on, a member's own file is tried before a DUMP: see `base_files`.

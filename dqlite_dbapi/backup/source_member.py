@@ -21,10 +21,10 @@ from dqlite_dbapi.protocol.effects import Flow, Open, Race, SideFlow, Sleep
 from dqlite_dbapi.protocol.fan_out import FanOut
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet, greet_member
 from dqlite_dbapi.protocol.leader.search import RACE_WIDTH
-from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.profile import CopyState, Profile, Trust, trust
 from dqlite_dbapi.protocol.session import Session
-from dqlite_dbapi.util.times import format_time
+from dqlite_dbapi.util.time_format import format_time
 from dqlite_dbapi.wire.constants import Request, Role
 from dqlite_dbapi.wire.requests import encode
 

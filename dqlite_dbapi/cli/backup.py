@@ -12,11 +12,11 @@ from typing import Any
 import click
 
 from dqlite_dbapi import Options, snapshot
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import progress
-from dqlite_dbapi.drop_in.links import read_link
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
+from dqlite_dbapi.drop_in.link_files import read_link
 from dqlite_dbapi.snapshot import Loaded
 from dqlite_dbapi.util.text_file import decoded
 

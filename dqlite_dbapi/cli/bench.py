@@ -14,7 +14,7 @@ from itertools import chain
 import click
 
 from dqlite_dbapi import Options, connect
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 
 
 def _measure(jobs: Sequence[Callable[[], object]], count: int) -> tuple[str, str, str]:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import click
 
 from dqlite_dbapi import Client, Options
-from dqlite_dbapi.cli import members
-from dqlite_dbapi.cli.arguments import url_argument
+from dqlite_dbapi.cli import member_changes
 from dqlite_dbapi.cli.exit_status import Commands
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
-from dqlite_dbapi.cli.members import ROLES
+from dqlite_dbapi.cli.member_changes import ROLES
 from dqlite_dbapi.cli.ready import ready
 from dqlite_dbapi.cli.status import status
+from dqlite_dbapi.cli.url_argument import url_argument
 from dqlite_dbapi.cli.verify import verify
 
 _member = argument("member", "Id or address of the member.")
@@ -46,7 +46,7 @@ def add(url: Options, member_id: int, address: str, role: str) -> None:
     cluster already has the member, only its role is changed.
     """
     with Client(url) as client:
-        client.add(member_id, address, members.role(role))
+        client.add(member_id, address, member_changes.role(role))
     say(f"member {member_id} at {address} is a {role}")
 
 
@@ -61,7 +61,7 @@ def assign(url: Options, member: str, role: str) -> None:
     voters and standbys, and soon reverts a change that does not fit: in a cluster of three, a spare
     becomes a voter again.
     """
-    node = members.assign(url, member, role)
+    node = member_changes.assign(url, member, role)
     say(f"member {node.id} at {node.address} is a {role}")
 
 
@@ -73,7 +73,7 @@ def remove(url: Options, member: str) -> None:
 
     If MEMBER is the leader, it transfers leadership first.
     """
-    node = members.remove(url, member)
+    node = member_changes.remove(url, member)
     say(f"member {node.id} at {node.address} was removed")
 
 
@@ -82,7 +82,7 @@ def remove(url: Options, member: str) -> None:
 @argument("member", "Id or address of the new leader; by default any other voter.", required=False)
 def transfer(url: Options, member: str | None) -> None:
     """Transfer leadership to MEMBER, or to any other voter."""
-    say(f"{members.transfer(url, member)} is the leader")
+    say(f"{member_changes.transfer(url, member)} is the leader")
 
 
 @cluster.command()
@@ -97,7 +97,7 @@ def terminate(url: Options, session: int) -> None:
 
     The client's open transaction is rolled back.
     """
-    say(members.terminate(url, session))
+    say(member_changes.terminate(url, session))
 
 
 @cluster.command()
@@ -109,5 +109,5 @@ def weight(url: Options, member: str, value: int) -> None:
 
     Members with a lower weight become voters first.
     """
-    node = members.set_weight(url, member, value)
+    node = member_changes.set_weight(url, member, value)
     say(f"member {node.id} at {node.address} has weight {value}")

@@ -7,9 +7,9 @@ import sys
 import click
 
 from dqlite_dbapi import Client, NotSupportedError, Options
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 from dqlite_dbapi.options import DEFAULT_DATABASE
 from dqlite_dbapi.util.escaping import printable
 

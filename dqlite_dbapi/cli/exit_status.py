@@ -15,8 +15,8 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.url_argument import UrlCommand
 from dqlite_dbapi.errors import AuthenticationError, Error
 from dqlite_dbapi.util.redaction import shown_url
 

@@ -10,13 +10,13 @@ import click
 from click.core import ParameterSource
 
 from dqlite_dbapi import Options, snapshot
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.backup import FILE, copy_in, load_options
 from dqlite_dbapi.cli.csv_load.loader import CsvOptions, import_csv
 from dqlite_dbapi.cli.csv_load.reader import SUFFIXES
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import progress
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 
 _SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";", "pipe": "|"}
 

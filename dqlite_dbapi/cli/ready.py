@@ -8,11 +8,11 @@ from collections.abc import Sequence
 import click
 
 from dqlite_dbapi import Client, Error, Health, Options, Role
-from dqlite_dbapi.cli.arguments import Seconds, UrlCommand, health_timeout_option, url_argument
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.cli.status import describe_member, first_health
+from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, health_timeout_option, url_argument
 from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import LOGIN_LATER
 from dqlite_dbapi.protocol.profile import NOT_SERVING_YET

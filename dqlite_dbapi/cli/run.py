@@ -16,10 +16,10 @@ from typing import NoReturn
 import click
 
 import dqlite_dbapi
-from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
-from dqlite_dbapi.drop_in.links import (
+from dqlite_dbapi.cli.url_argument import read_url
+from dqlite_dbapi.drop_in.link_files import (
     VARIABLE,
     declared_links,
     read_link,

@@ -11,10 +11,10 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, Options
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import showing_commits
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 from dqlite_dbapi.sql import Line, misleading_name, numbered, shown
 from dqlite_dbapi.util.text_file import decoded, refuse_other_kinds
 

@@ -15,9 +15,9 @@ from typing import Any
 import click
 
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
-from dqlite_dbapi.cli.arguments import Seconds, UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
 from dqlite_dbapi.cli.help_text import examples, option
+from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
 from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened

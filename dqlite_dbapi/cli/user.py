@@ -9,10 +9,10 @@ from collections.abc import Callable
 import click
 
 from dqlite_dbapi import Client, Options, User
-from dqlite_dbapi.cli.arguments import url_argument
 from dqlite_dbapi.cli.exit_status import Commands
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import Command, argument, examples, option
+from dqlite_dbapi.cli.url_argument import url_argument
 from dqlite_dbapi.protocol.users import ROLES
 
 _ROLE = "A reader can read, a client can also write, and an operator can also manage the cluster."

@@ -9,9 +9,9 @@ from dataclasses import asdict
 import click
 
 from dqlite_dbapi import Client, Options, Verification
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, UNAVAILABLE
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 from dqlite_dbapi.protocol.verification import name_databases
 
 

@@ -13,8 +13,8 @@ from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import Kind, Statement
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.primitives import encode_text
 from dqlite_dbapi.wire.requests import encode_sql
-from dqlite_dbapi.wire.values import encode_text
 
 #: A false match, for example in the body of a trigger, only costs round trips.
 _EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from sqlite3 import dbapi2 as sqlite3  # `sqlite3` itself may be ours
 from typing import Any
 
-from dqlite_dbapi.drop_in.cluster import ClusterConnection
-from dqlite_dbapi.drop_in.links import find_database
+from dqlite_dbapi.drop_in.cluster_connection import ClusterConnection
+from dqlite_dbapi.drop_in.link_files import find_database
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given, plain_defaults
 

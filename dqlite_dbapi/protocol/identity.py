@@ -13,7 +13,7 @@ from typing import Protocol
 from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Open, Race
-from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 

@@ -14,8 +14,8 @@ from dqlite_dbapi.errors import ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.primitives import U64
 from dqlite_dbapi.wire.requests import frame
-from dqlite_dbapi.wire.values import U64
 
 T = TypeVar("T")
 #: Sends a request in a session, and reads the whole answer.

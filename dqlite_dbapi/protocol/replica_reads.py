@@ -21,13 +21,13 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol.effects import Flow, Limit, Race, Sleep
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet
 from dqlite_dbapi.protocol.leader.search import RACE_WIDTH, refusal_among
-from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.membership import NOT_FOUND, UNKNOWN_REQUEST, is_leader
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import RowChunk, Session, SessionState
 from dqlite_dbapi.sql import Statement
 from dqlite_dbapi.wire.constants import MAX_NARROW_PARAMS, Request
+from dqlite_dbapi.wire.primitives import U64, encode_text
 from dqlite_dbapi.wire.requests import encode_sql
-from dqlite_dbapi.wire.values import U64, encode_text
 
 #: Seconds by which a less preferred member is held back in a race.
 _LEADER_DELAY = 0.05

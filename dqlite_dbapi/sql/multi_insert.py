@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.sql.statement import Statement, lookup
 from dqlite_dbapi.sql.tokenizer import fold
-from dqlite_dbapi.wire.values import encode_text
+from dqlite_dbapi.wire.primitives import encode_text
 
 #: Other conflict resolutions may keep a part of a statement that fails.
 _PLAIN = re.compile(

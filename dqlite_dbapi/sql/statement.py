@@ -14,8 +14,8 @@ from typing import NamedTuple
 from dqlite_dbapi.errors import ProgrammingError
 from dqlite_dbapi.sql.tokenizer import Tokens, statements, used_names
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.primitives import encode_text
 from dqlite_dbapi.wire.requests import encode_sql
-from dqlite_dbapi.wire.values import encode_text
 
 
 class Kind(Enum):

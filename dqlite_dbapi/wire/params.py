@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from dqlite_dbapi.errors import DataError, ProgrammingError
 from dqlite_dbapi.wire import _accel
 from dqlite_dbapi.wire.constants import MAX_NARROW_PARAMS, ValueType
-from dqlite_dbapi.wire.values import F64, I64, encode_blob, encode_text
+from dqlite_dbapi.wire.primitives import F64, I64, encode_blob, encode_text
 
 Encoded = tuple[int, bytes]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dqlite_dbapi.wire.constants import ValueType
-from dqlite_dbapi.wire.values import F64, I64, U32
+from dqlite_dbapi.wire.primitives import F64, I64, U32
 
 #: `slow(value, position, adapters)` returns the type code and the bytes of a value, or raises.
 #: Positions count from 1.

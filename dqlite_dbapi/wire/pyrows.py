@@ -11,7 +11,7 @@ from struct import error, unpack_from
 from typing import Any
 
 from dqlite_dbapi.wire.constants import ROWS_DONE, ROWS_PART, Response, ValueType
-from dqlite_dbapi.wire.values import F64, U32, U64
+from dqlite_dbapi.wire.primitives import F64, U32, U64
 
 Row = tuple[Any, ...]
 #: Column names, rows, whether another chunk follows, and the type codes of the first row.

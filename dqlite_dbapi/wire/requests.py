@@ -1,4 +1,4 @@
-"""Encodes requests, by the table in `schema`."""
+"""Encodes requests, by the table in `message_layout`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 from dqlite_dbapi.errors import DataError
 from dqlite_dbapi.wire._accel import join_rows
 from dqlite_dbapi.wire.constants import PROTOCOL_VERSION, Request
+from dqlite_dbapi.wire.message_layout import REQUESTS
 from dqlite_dbapi.wire.params import Adapting, encode_params
-from dqlite_dbapi.wire.schema import REQUESTS
-from dqlite_dbapi.wire.values import U32, U64, encode_text
+from dqlite_dbapi.wire.primitives import U32, U64, encode_text
 
 HANDSHAKE = U64.pack(PROTOCOL_VERSION)
 HEADER = Struct("<IBBH")  #: body size in words, type, schema version, serial or 0

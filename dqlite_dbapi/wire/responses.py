@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.errors import ProtocolViolation
 from dqlite_dbapi.wire.constants import Response, Role
 from dqlite_dbapi.wire.frames import Frame
-from dqlite_dbapi.wire.schema import RESPONSES
-from dqlite_dbapi.wire.values import I64, U32, U64, decode_text, decode_u64
+from dqlite_dbapi.wire.message_layout import RESPONSES
+from dqlite_dbapi.wire.primitives import I64, U32, U64, decode_text, decode_u64
 
 
 class Failure(NamedTuple):

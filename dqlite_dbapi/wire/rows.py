@@ -8,8 +8,8 @@ from typing import NamedTuple
 from dqlite_dbapi.errors import DataError, ProtocolViolation
 from dqlite_dbapi.wire._accel import decode, decode_answer, decode_parts
 from dqlite_dbapi.wire.constants import ValueType
+from dqlite_dbapi.wire.primitives import decode_text, decode_u64
 from dqlite_dbapi.wire.pyrows import Blob, Row, WholeResult
-from dqlite_dbapi.wire.values import decode_text, decode_u64
 
 __all__ = [
     "Blob",

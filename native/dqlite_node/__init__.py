@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dqlite_dbapi import __version__ as __version__
     from dqlite_node.app import App
     from dqlite_node.binding.libdqlite import engine_version
-    from dqlite_node.compat import features, is_recommended
     from dqlite_node.errors import (
         ClusterError,
         ClusterJoinError,
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
         NodeStopError,
     )
     from dqlite_node.gate.tls import TLSFiles
+    from dqlite_node.legacy_api import features, is_recommended
     from dqlite_node.local_cluster import LocalCluster
     from dqlite_node.node import Node
 else:
@@ -37,7 +37,7 @@ else:
         "Node": "dqlite_node.node",
         "TLSFiles": "dqlite_node.gate.tls",
         "engine_version": "dqlite_node.binding.libdqlite",
-        **dict.fromkeys(("features", "is_recommended"), "dqlite_node.compat"),
+        **dict.fromkeys(("features", "is_recommended"), "dqlite_node.legacy_api"),
     }
 
     def __getattr__(name):

@@ -13,7 +13,7 @@ from dqlite_dbapi.cli.help_text import examples
 from dqlite_node import __version__, engine_version
 from dqlite_node.cli import commands
 from dqlite_node.cli.certificates import certs
-from dqlite_node.compat import show_features
+from dqlite_node.legacy_api import show_features
 
 
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:

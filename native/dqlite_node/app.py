@@ -15,7 +15,6 @@ from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
 from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
-from dqlite_node.compat import AppCompat
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.server_workers import stop_unused
 from dqlite_node.credentials import SECRET_OPTIONS, merge_options
@@ -23,6 +22,7 @@ from dqlite_node.data.directory.contents import read_cluster
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.keywords import with_roles
+from dqlite_node.legacy_api import AppCompat
 from dqlite_node.node import POLL, Node, SharedNode
 from dqlite_node.settings import APP_HANDOVER_TIMEOUT as _HANDOVER_TIMEOUT
 from dqlite_node.settings import RoleOptions, describe_options

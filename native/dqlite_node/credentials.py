@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.credentials import secret_from_environment
+from dqlite_dbapi.passwords import secret_from_environment
 from dqlite_node.errors import NodeError
 
 SECRET_OPTIONS = ("secret", "secret_file")

@@ -14,9 +14,9 @@ from dqlite_dbapi.core.statement_hooks import Steps, run_steps, set_pragma
 from dqlite_dbapi.errors import Error
 
 from .. import internals
-from ..schema_changes.dependents import Dependents
-from ..schema_changes.preserved_tracker import BatchTracker
-from .supervisor import MigrationSupervisor
+from ..schema_changes.broken_dependents import Dependents
+from ..schema_changes.preserved_trigger_guard import BatchTracker
+from .transaction_control import MigrationSupervisor
 
 T = TypeVar("T")
 

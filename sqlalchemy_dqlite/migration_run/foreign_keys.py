@@ -11,8 +11,8 @@ from dqlite_dbapi.errors import IntegrityError
 from ..schema_changes.statement_effects import Effects
 from ..schema_changes.strict_mode import OPT_OUT, is_strict, refuse
 from .affected_tables import Schema
+from .committed_revisions import Progress
 from .foreign_key_check import OrphanCheck
-from .progress import Progress
 from .reparenting_check import ReparentingCheck
 
 

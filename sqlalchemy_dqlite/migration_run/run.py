@@ -20,7 +20,7 @@ from dqlite_dbapi.sql import classify
 
 from .. import internals
 from ..active_migrations import ActiveRun, note_second_connection, run_on_database_of
-from ..schema_changes.dependents import Dependents
+from ..schema_changes.broken_dependents import Dependents
 from ..schema_changes.log import log
 from . import callers_transaction
 from .connection import DriverConnection, run_on

@@ -19,7 +19,7 @@ from dqlite_dbapi.sql import Kind, classify, single_tokens
 from dqlite_dbapi.sql.identifiers import fold, tables_in
 
 from ..schema_changes.log import log
-from .supervisor import MigrationSupervisor
+from .transaction_control import MigrationSupervisor
 
 _USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
 _REFLECTS = re.compile(

@@ -18,17 +18,17 @@ from .. import internals
 from . import alembic_side_effects as side_effects
 from . import batch_arguments, in_place, known_keywords
 from .apply_operations import Change
+from .broken_dependents import is_refusal
 from .catalog import Catalog, message_of
 from .column_resolution import NoSuchIndexError, Operation
 from .constraint_names import apply_convention
-from .dependents import is_refusal
 from .in_place import NeedsRebuildError, Step
 from .log import log
+from .offline_table import rounds, stub_table
 from .preserved_objects import kept_clauses, kept_objects
 from .rebuild import rebuild
 from .strict_mode import OPT_OUT, follows_sqlite, is_strict
 from .suspended_dependents import SuspendedDependents
-from .unknown_table import rounds, stub_table
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl

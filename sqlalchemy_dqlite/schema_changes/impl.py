@@ -10,7 +10,7 @@ from sqlalchemy import DDL, PrimaryKeyConstraint, TextClause
 from sqlalchemy.schema import CreateIndex
 
 from .. import internals
-from ..checks.other_dialects import warn_of_options
+from ..checks.ignored_options import warn_of_options
 from .alembic_side_effects import is_stray_index
 from .autogenerate import AutogenerateImpl
 from .batch import Batch

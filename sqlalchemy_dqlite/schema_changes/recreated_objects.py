@@ -18,7 +18,7 @@ from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Index
 from dqlite_dbapi.sql.identifiers import fold, normalized, parentheses, unquoted
 
-from .triggers import is_suspended, resumed
+from .trigger_suspension import is_suspended, resumed
 
 _CREATE = re.compile(
     r"(?:\s|--[^\n]*\n|/\*.*?\*/)*CREATE\s+(UNIQUE\s+)?(INDEX|TRIGGER)\b", re.I | re.S

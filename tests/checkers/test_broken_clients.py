@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
+from dqlite_dbapi.protocol.leader.failover_detection import SuccessorSearch
 from dqlite_node import LocalCluster, Node
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads import WORKLOADS, Target

@@ -15,7 +15,7 @@ from scramp import ScramMechanism
 from dqlite_dbapi import AuthenticationError, NoLeader
 from dqlite_dbapi.protocol import login
 from dqlite_dbapi.protocol.leader import search
-from dqlite_dbapi.wire.values import encode_text
+from dqlite_dbapi.wire.primitives import encode_text
 from tests.support.fakeserver import FakeServer
 from tests.support.tlsproxy import Authority
 

@@ -35,7 +35,7 @@ from dqlite_dbapi import (
     User,
 )
 from dqlite_dbapi.cli.main import cli
-from dqlite_dbapi.drop_in.links import write_link
+from dqlite_dbapi.drop_in.link_files import write_link
 from dqlite_dbapi.protocol import login, users
 from dqlite_dbapi.tls import login_context
 from dqlite_node import LocalCluster

@@ -13,7 +13,7 @@ from dqlite_dbapi import ConnectionLost, InterfaceError
 from dqlite_dbapi.aio import connect
 from dqlite_dbapi.network import async_io
 from dqlite_dbapi.protocol.effects import Sleep
-from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
+from dqlite_dbapi.protocol.leader.failover_detection import SuccessorSearch
 from dqlite_node import LocalCluster
 from tests.support.twins import Watchless
 

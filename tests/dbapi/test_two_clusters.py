@@ -25,8 +25,8 @@ def both(cluster, single):
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """On a busy machine a member may take longer than a client waits for it."""
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.GRACE", 5.0)
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.MAX_WAIT", 5.0)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.GRACE", 5.0)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.MAX_WAIT", 5.0)
 
 
 def test_the_error_names_both(driver_connect, both, database):
@@ -50,7 +50,9 @@ def test_sqlalchemy(both):
 
 
 def test_the_command(both):
-    patient = "import dqlite_dbapi.protocol.leader.second_cluster as s; s.GRACE = s.MAX_WAIT = 5"
+    patient = (
+        "import dqlite_dbapi.protocol.leader.same_cluster_check as s; s.GRACE = s.MAX_WAIT = 5"
+    )
     program = f"{patient}; import runpy; runpy.run_module('dqlite_dbapi', run_name='__main__')"
     words = [sys.executable, "-c", program, "sql", ",".join(both), "SELECT 1"]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
@@ -59,8 +61,8 @@ def test_the_command(both):
 
 
 def test_a_silent_address_is_not_waited_for(driver_connect, single, database, monkeypatch):
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.GRACE", 0.1)
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.MAX_WAIT", 3600.0)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.GRACE", 0.1)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.MAX_WAIT", 3600.0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         addresses = [*single.addresses, f"127.0.0.1:{silent.getsockname()[1]}"]
         with closing(driver_connect(addresses, database)) as connection:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import cache
 
-from dqlite_dbapi.credentials import MEMBER_USER, Secrets
 from dqlite_dbapi.errors import AuthenticationError
+from dqlite_dbapi.passwords import MEMBER_USER, Secrets
 from dqlite_dbapi.protocol.login import ITERATIONS, derive, log_in, pack, unpack
 from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.gate.login import Login

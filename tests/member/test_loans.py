@@ -16,7 +16,7 @@ from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.checkpoint.checkpointer import LEASE_FACTOR, Checkpointer
 from dqlite_node.data.directory.contents import MIB
-from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.log.compaction_lease import log_lease
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.settings import Settings
 from tests.support.pools import wait_until

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dqlite_dbapi import Client, Interrupted, MemberCrashed, Role, connect
-from dqlite_dbapi.credentials import OPEN
+from dqlite_dbapi.passwords import OPEN
 from dqlite_node import Node
 from tests.member.test_crashes import ADD, FUNCTIONS
 from tests.node.gate.test_tunnels import ENDLESS

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import AsyncAdaptedQueuePool, QueuePool
 
 from dqlite_dbapi import InterfaceError, parse_options
-from dqlite_dbapi.drop_in.links import find_database
+from dqlite_dbapi.drop_in.link_files import find_database
 from sqlalchemy_dqlite.url import read_url
 
 pytestmark = pytest.mark.versions

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 import dqlite_dbapi.sqlite3  # noqa: F401 - before its parts
-from dqlite_dbapi.drop_in import links, objects
+from dqlite_dbapi.drop_in import link_files, objects
 from dqlite_dbapi.options import is_url
 
 _count = itertools.count()
@@ -33,13 +33,13 @@ def find_database(name: Any, uri: bool = False) -> str | None:
         return _shared.setdefault(text, _new_url()) if "cache=shared" in text else _new_url()
     is_uri = uri and text.startswith("file:")
     file = Path(unquote(urlsplit(text).path) if is_uri else text)
-    if links.read_link(file):  # a test that has deleted its file wants a new database
-        return links.read_link(file)
+    if link_files.read_link(file):  # a test that has deleted its file wants a new database
+        return link_files.read_link(file)
     has_data = file.exists() and (not file.is_file() or file.stat().st_size > 0)
     if has_data or not file.parent.is_dir() or (is_uri and "mode=r" in text):
         return None
-    links.write_link(file, _new_url(), is_kept=False)
-    return links.read_link(file)
+    link_files.write_link(file, _new_url(), is_kept=False)
+    return link_files.read_link(file)
 
 
 def pytest_configure() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi import Client, Error
-from dqlite_dbapi.credentials import MEMBER_USER
+from dqlite_dbapi.passwords import MEMBER_USER
 from dqlite_dbapi.tls import login_context
 from dqlite_dbapi.wire.constants import ROWS_PART, LockOperation, Request, Response
 from dqlite_dbapi.wire.frames import Frame

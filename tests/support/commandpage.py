@@ -15,8 +15,8 @@ from pathlib import Path
 
 import click
 
-from dqlite_dbapi.cli.arguments import url_argument
 from dqlite_dbapi.cli.main import cli as client_commands
+from dqlite_dbapi.cli.url_argument import url_argument
 from dqlite_node.__main__ import cli as member_commands
 from tests.support.optionpage import OPTIONS as MEMBER_OPTIONS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dqlite_dbapi.wire.constants import Response, ValueType
 from dqlite_dbapi.wire.log import CHANGE, VERSION_SIZE, batches_end
-from dqlite_dbapi.wire.schema import RESPONSES
+from dqlite_dbapi.wire.message_layout import RESPONSES
 from tests.support.raft import APPEND_ENTRIES
 
 WORD = 8

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dqlite_dbapi.network.tunnel import TLS_CHUNK, Tunnel
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.login import log_in
-from dqlite_node.binding.tunnels import SWITCH, TESTED
+from dqlite_node.binding.tls_handoff import SWITCH, TESTED
 from dqlite_node.gate.blocking_connection import BlockingConnection
 
 CAN_CALL_DIRECTLY = (

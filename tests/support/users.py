@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from dqlite_dbapi import Client, tls_context
-from dqlite_dbapi.credentials import MEMBER_USER
 from dqlite_dbapi.options import split_address
+from dqlite_dbapi.passwords import MEMBER_USER
 from dqlite_dbapi.protocol.login import log_in
 from dqlite_node import LocalCluster
 from dqlite_node.gate.tls import TLSFiles

@@ -12,7 +12,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi.cli.exit_status import FAILED
-from dqlite_dbapi.drop_in.links import find_database, read_link, write_link
+from dqlite_dbapi.drop_in.link_files import find_database, read_link, write_link
 
 pytestmark = pytest.mark.windows
 

@@ -24,7 +24,7 @@ import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
 from dqlite_dbapi.cli.csv_load.columns import Column, converter, match_header, unique_names
 from dqlite_dbapi.cli.csv_load.inference import ColumnStats, is_grouped, with_point
-from dqlite_dbapi.cli.csv_load.notes import Target, kept_types, names_as_row, row_as_names
+from dqlite_dbapi.cli.csv_load.load_warnings import Target, kept_types, names_as_row, row_as_names
 from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, RowReader
 from dqlite_dbapi.loading.resumable import START, LoadState, ResumableLoad, StateTable
 from dqlite_dbapi.protocol.effects import Flow

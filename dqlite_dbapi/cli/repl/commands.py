@@ -19,7 +19,7 @@ from litecli.packages.special.main import (
 from rich import filesize
 
 from dqlite_dbapi import NotSupportedError, Options, snapshot
-from dqlite_dbapi.cli import members
+from dqlite_dbapi.cli import member_changes
 from dqlite_dbapi.cli.backup import refuse_link
 from dqlite_dbapi.cli.csv_load.loader import import_csv
 from dqlite_dbapi.cli.load import csv_from_flags, csv_options, encoding_option
@@ -103,7 +103,7 @@ def _statements(executor: ShellSession, _arg: str) -> list[Output]:
 
 def _terminate(executor: ShellSession, arg: str) -> list[Output]:
     """Close a connection that .statements lists, which frees its write lock."""
-    return _message(members.terminate(executor.options, _session(arg, ".terminate SESSION")))
+    return _message(member_changes.terminate(executor.options, _session(arg, ".terminate SESSION")))
 
 
 def _session(arg: str, usage: str) -> int:
@@ -152,7 +152,7 @@ def _describe(executor: ShellSession, arg: str) -> list[Output]:
     """Show the weight and the failure domain of a member."""
     (member,) = split_words(arg, ".describe MEMBER", 1)
     with executor.client() as client:
-        address = members.find_member(client, member).address
+        address = member_changes.find_member(client, member).address
         metadata = client.describe(address)
     rows = [(address, metadata.weight, metadata.failure_domain)]
     return [(None, rows, ["address", "weight", "domain"], "")]
@@ -163,26 +163,26 @@ def _weight(executor: ShellSession, arg: str) -> list[Output]:
     member, value = split_words(arg, ".weight MEMBER WEIGHT", 2)
     if not value.isdecimal():
         raise click.ClickException(f"the weight must be a whole number, not {value}")
-    node = members.set_weight(executor.options, member, int(value))
+    node = member_changes.set_weight(executor.options, member, int(value))
     return _message(f"{node.address} has weight {value}")
 
 
 def _assign(executor: ShellSession, arg: str) -> list[Output]:
     """Make a member a voter, standby or spare."""
     member, role = split_words(arg, ".assign MEMBER ROLE", 2)
-    return _message(f"{members.assign(executor.options, member, role).address} is a {role}")
+    return _message(f"{member_changes.assign(executor.options, member, role).address} is a {role}")
 
 
 def _remove(executor: ShellSession, arg: str) -> list[Output]:
     """Remove a member from the cluster."""
     (member,) = split_words(arg, ".remove MEMBER", 1)
-    return _message(f"{members.remove(executor.options, member).address} is removed")
+    return _message(f"{member_changes.remove(executor.options, member).address} is removed")
 
 
 def _transfer(executor: ShellSession, arg: str) -> list[Output]:
     """Transfer leadership to the given member, or to any other voter."""
     words = split_words(arg, ".transfer [MEMBER]", 0, 1)
-    leader = members.transfer(executor.options, words[0] if words else None)
+    leader = member_changes.transfer(executor.options, words[0] if words else None)
     return _message(f"{leader} is the leader")
 
 

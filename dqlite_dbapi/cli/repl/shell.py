@@ -10,11 +10,11 @@ from functools import partial
 import click
 
 from dqlite_dbapi import Options
-from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.progress import showing_commits
 from dqlite_dbapi.cli.sql import script_text
+from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 
 #: What litecli raises if Ctrl-C comes while it waits neither for a key nor for a statement.
 _CTRL_C = (KeyboardInterrupt, AssertionError, UnboundLocalError)

@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from dqlite_dbapi import Client, Options
-from dqlite_dbapi.cli.arguments import Seconds, UrlCommand, url_argument
 from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.status_server.httpd import HttpServer
+from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
 
 
 @click.command(

@@ -21,9 +21,9 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire._accel import encode_rows
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.params import encode_row
+from dqlite_dbapi.wire.primitives import U64
 from dqlite_dbapi.wire.requests import encode_many
 from dqlite_dbapi.wire.responses import Result
-from dqlite_dbapi.wire.values import U64
 
 _log = get_logger("dqlite_dbapi.statements")
 _EXEC_MANY = int(Request.EXEC_MANY)

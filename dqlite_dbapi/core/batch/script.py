@@ -15,9 +15,9 @@ from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import Kind
 from dqlite_dbapi.sql.statement import last_write_calls, lookup
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.primitives import encode_text
 from dqlite_dbapi.wire.requests import encode_sql
 from dqlite_dbapi.wire.responses import Progress, decode_result
-from dqlite_dbapi.wire.values import encode_text
 
 _EXEC, _EXEC_MANY = int(Request.EXEC_SQL), int(Request.EXEC_MANY)
 #: Statements that can share a request: they write, and leave no state that the driver has to know.

@@ -43,9 +43,9 @@ from dqlite_dbapi.protocol.backoff import delays
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, REACH_HINT, TrustedMembers, are_disjoint
 from dqlite_dbapi.protocol.leader.connect_queue import Group, Ticket
-from dqlite_dbapi.protocol.leader.second_cluster import MAX_WAIT, require_one_cluster
-from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
-from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.leader.failover_detection import SuccessorSearch
+from dqlite_dbapi.protocol.leader.same_cluster_check import MAX_WAIT, require_one_cluster
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember

@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.checked_builder import CheckedBuilder
+from dqlite_node.archive.damaged_pages import CheckedBuilder
 from dqlite_node.archive.database_builder import Builder, Period, Reached
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.reader import read_checkpoint
-from dqlite_node.data.directory.state_files import BASE, BASE_AND_LOG, HISTORY
+from dqlite_node.data.directory.file_names import BASE, BASE_AND_LOG, HISTORY
 from dqlite_node.data.history.clock_jumps import Tick, Timeline, jumps_in
 from dqlite_node.data.history.log_scan import LogScan, lost_entries
 from dqlite_node.data.history.retention import LANDMARKS, REMOVED, UNDO

@@ -25,23 +25,23 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import PRIVATE, check_advertised
 from dqlite_node.archive.database_builder import BATCH_PAGES, Builder, Period, Survey
 from dqlite_node.archive.history_reader import HISTORY_HINT, TOO_OLD, MemberHistory
+from dqlite_node.archive.output_files import RestoreFiles
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore_files import RestoreFiles
 from dqlite_node.archive.restore_points import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
-from dqlite_node.data.copy_status import read_copy_status
 from dqlite_node.data.directory.contents import Identity, generate_id, has_log, read_identity
+from dqlite_node.data.directory.file_names import BASE, INFO_FILE
 from dqlite_node.data.directory.restore_flag import restoring
 from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
-from dqlite_node.data.directory.state_files import BASE, INFO_FILE
 from dqlite_node.data.directory.subfolder import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log.reader import LocalFiles, RemoteFiles
 from dqlite_node.data.log.segments import encode_members
-from dqlite_node.data.manifest import check_not_mixed, note_change, rescue_warning
 from dqlite_node.data.offline.recovery import make_sole_member
+from dqlite_node.data.overwrite_detection import check_not_mixed, note_change, rescue_warning
+from dqlite_node.data.verification_result import read_copy_status
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dqlite_dbapi.util.times import format_time
+from dqlite_dbapi.util.time_format import format_time
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError

@@ -1,4 +1,4 @@
-"""The process that runs SQL functions written in Python, for one member; `functions` starts it.
+"""The process that runs SQL functions written in Python; `function_launcher` starts it.
 
 It imports the functions once. For each socket that the member sends, it forks a process, which
 answers the requests that come there (native/member/functions/calls.c has their form). When the

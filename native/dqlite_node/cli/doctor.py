@@ -17,11 +17,11 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, Error, Health, Options, Role
-from dqlite_dbapi.cli.arguments import health_timeout_option, read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import markdown_message, say
 from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_reach
+from dqlite_dbapi.cli.url_argument import health_timeout_option, read_url
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.options.declaration import DECLARED
 from dqlite_dbapi.sql import quoted
@@ -212,8 +212,8 @@ def _quorum_advice(health: Health) -> str:
 def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
     from dqlite_node.data.directory import contents
+    from dqlite_node.data.directory.file_names import QUARANTINE
     from dqlite_node.data.directory.secured_flag import is_secured
-    from dqlite_node.data.directory.state_files import QUARANTINE
 
     data_dir, path = path, member_folder(path)
     if not path.is_dir():

@@ -16,9 +16,9 @@ import click
 from dqlite_dbapi import Options
 from dqlite_dbapi.backup.schema_stubs import add_collations
 from dqlite_dbapi.backup.snapshot import open_copy
-from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples
+from dqlite_dbapi.cli.url_argument import UrlCommand, read_url
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.cli.table_as_sql import table_text

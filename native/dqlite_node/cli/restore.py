@@ -10,10 +10,10 @@ import click
 from click.core import ParameterSource
 
 from dqlite_dbapi import Options, snapshot
-from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples, option
+from dqlite_dbapi.cli.url_argument import UrlCommand
 from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 import click
 
-from dqlite_dbapi.util.times import format_time
+from dqlite_dbapi.util.time_format import format_time
 
 __all__ = ["NEWEST", "format_time", "parse_time"]
 

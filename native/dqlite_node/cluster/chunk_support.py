@@ -15,8 +15,8 @@ from pathlib import Path
 import yaml
 
 from dqlite_dbapi.nodestore import write_yaml
-from dqlite_node.data.directory.member_files import is_foreign
-from dqlite_node.data.directory.state_files import CHUNK_SUPPORT_FILE
+from dqlite_node.data.directory.file_names import CHUNK_SUPPORT_FILE
+from dqlite_node.data.directory.foreign_files import is_foreign
 
 MAX_RECORDS = 200  #: those of members that are no longer listed go first
 

@@ -18,8 +18,8 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.directory.member_files import is_foreign
-from dqlite_node.data.directory.state_files import USERS_FILE
+from dqlite_node.data.directory.file_names import USERS_FILE
+from dqlite_node.data.directory.foreign_files import is_foreign
 from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings

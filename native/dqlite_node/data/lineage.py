@@ -21,8 +21,8 @@ from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
 from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.directory.contents import Identity, read_cluster, read_identity
-from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign
-from dqlite_node.data.directory.state_files import ORIGIN_FILE, REPLACED_FILE
+from dqlite_node.data.directory.file_names import ORIGIN_FILE, REPLACED_FILE
+from dqlite_node.data.directory.foreign_files import check_not_foreign, is_foreign
 from dqlite_node.data.history.clock_jumps import Tick, jumps_in
 from dqlite_node.data.history.log_scan import LogScan
 from dqlite_node.data.log.reader import Files

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.data.directory.file_names import BASE
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.errors import NodeStartError
 

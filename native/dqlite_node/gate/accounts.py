@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.credentials import COMMENT_HINT, MEMBER_USER, OPEN, Secrets
+from dqlite_dbapi.passwords import COMMENT_HINT, MEMBER_USER, OPEN, Secrets
 from dqlite_dbapi.protocol.login import ITERATIONS, derive
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeStartError

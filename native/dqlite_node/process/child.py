@@ -29,13 +29,13 @@ from dqlite_node.channel import ALL, Message
 from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.directory.contents import DirectoryLock, generate_id, prepare_directory
 from dqlite_node.data.directory.file_errors import unreadable_hint
+from dqlite_node.data.directory.file_names import SOCKET_REQUEST
 from dqlite_node.data.directory.restore_flag import check_restore_finished
-from dqlite_node.data.directory.state_files import SOCKET_REQUEST
 from dqlite_node.data.directory.subfolder import claim_folder
-from dqlite_node.data.manifest import directory_id
+from dqlite_node.data.overwrite_detection import directory_id
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import pin
-from dqlite_node.process.attachments import PREPARE, Attachments
+from dqlite_node.process.attached_programs import PREPARE, Attachments
 from dqlite_node.process.directory_checks import check_restart, disk_problem, open_directory
 from dqlite_node.process.member import HostedMember
 from dqlite_node.process.memory_budget import DISK_THREADS, statement_threads

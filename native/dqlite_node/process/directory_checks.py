@@ -20,20 +20,20 @@ from dqlite_node.data.directory.contents import (
     read_identity,
 )
 from dqlite_node.data.directory.file_errors import damaged
-from dqlite_node.data.directory.member_files import check_reserved_names
+from dqlite_node.data.directory.file_names import BOOTSTRAP_FILE
+from dqlite_node.data.directory.foreign_files import check_reserved_names
 from dqlite_node.data.directory.restore_flag import check_restore_finished
 from dqlite_node.data.directory.secured_flag import check_not_secured
-from dqlite_node.data.directory.state_files import BOOTSTRAP_FILE
 from dqlite_node.data.directory.subfolder import find_folder
 from dqlite_node.data.history.log_scan import LogScan
 from dqlite_node.data.lineage import read_origin, read_successor
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.segments import METADATA, closed_segments, read_metadata, read_segment
 from dqlite_node.data.log.snapshots import newest_snapshot
-from dqlite_node.data.manifest import check_not_mixed, open_for_changes
 from dqlite_node.data.offline.bootstrap import undo_bootstrap
 from dqlite_node.data.offline.install_copy import finish_install, is_unfinished
 from dqlite_node.data.offline.merge_segments import merge_segments
+from dqlite_node.data.overwrite_detection import check_not_mixed, open_for_changes
 from dqlite_node.errors import ArchiveError, NodeStartError
 from dqlite_node.settings import Settings
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_node.data.directory.state_files import INFO_FILE
+from dqlite_node.data.directory.file_names import INFO_FILE
 from dqlite_node.data.offline.recovery import keep_owner
 from dqlite_node.settings import Settings
 

@@ -12,7 +12,7 @@ from dqlite_dbapi import Error, __version__
 from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.binding.tunnels import tls_method
+from dqlite_node.binding.tls_handoff import tls_method
 from dqlite_node.cluster.chunk_support import ChunkSupport
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership.fencing import Answers, Fencing
@@ -22,9 +22,9 @@ from dqlite_node.cluster.membership.shared_settings import (
     wanted_voters,
     without_credentials,
 )
-from dqlite_node.data.copy_status import CopyStatus
 from dqlite_node.data.directory.contents import MIB, DiskSpace, folder_size
-from dqlite_node.data.directory.state_files import HISTORY
+from dqlite_node.data.directory.file_names import HISTORY
+from dqlite_node.data.verification_result import CopyStatus
 from dqlite_node.gate.accounts import Accounts
 from dqlite_node.gate.rights import redacted
 from dqlite_node.periodic import PeriodicTask

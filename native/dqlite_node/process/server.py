@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.directory.file_errors import LIMITS_HINT
-from dqlite_node.data.manifest import is_frozen
+from dqlite_node.data.overwrite_detection import is_frozen
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.engine import Engine
 

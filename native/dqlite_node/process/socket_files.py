@@ -13,9 +13,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from dqlite_node.binding.tunnels import Admitted, NativeConnection
+from dqlite_node.binding.tls_handoff import Admitted, NativeConnection
 from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET
-from dqlite_node.data.directory.state_files import SOCKET_REQUEST
+from dqlite_node.data.directory.file_names import SOCKET_REQUEST
 from dqlite_node.gate.rights import UNRESTRICTED
 
 

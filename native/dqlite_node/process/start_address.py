@@ -12,7 +12,7 @@ from dqlite_dbapi.util.durable import clear_flag
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.addresses import PRIVATE, bind_problem, numeric_address
 from dqlite_node.data.directory.contents import Identity, has_data, read_identity, write_identity
-from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
+from dqlite_node.data.directory.file_names import FIRST_VOTERS_FILE
 from dqlite_node.data.offline.change_address import is_alone, is_moving, move
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings

@@ -3,7 +3,7 @@
 A member with an empty log must not vote, as it would under the id of one that lost its disk. So
 libdqlite does not run yet, and the stub reports that the member has no cluster, and what it waits
 for (`join.waiting_weight`). It also answers for a member that must not serve its data, with the
-reason (`fencing`), and serves the files of one that is damaged (`stub_files`).
+reason (`fencing`), and serves the files of one that is damaged (`stub_file_server`).
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
+from dqlite_dbapi.wire.primitives import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_dbapi.wire.requests import frame
-from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.addresses import PRIVATE, bind_error
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.blocking_connection import BlockingConnection
 from dqlite_node.gate.rights import UNRESTRICTED, Right, failure, redacted
-from dqlite_node.process.stub_files import StubFiles
+from dqlite_node.process.stub_file_server import StubFiles
 
 IDLE_TIMEOUT = 5.0  #: seconds that a client may be silent
 CHUNK = 4096

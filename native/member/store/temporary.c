@@ -243,7 +243,7 @@ int open_unnamed(const char *directory)
 	int descriptor = open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
 	if (descriptor < 0 && (errno == EOPNOTSUPP || errno == EISDIR)) { /* a file system without O_TMPFILE, such as NFS */
 		char path[PATH_MAX + 32];
-		snprintf(path, sizeof path, "%s/.member-tmp00XXXXXX", directory); /* directory/member_files.py knows this name */
+		snprintf(path, sizeof path, "%s/.member-tmp00XXXXXX", directory); /* directory/foreign_files.py knows this name */
 		descriptor = mkostemp(path, O_CLOEXEC);
 		if (descriptor >= 0) {
 			unlink(path);

@@ -26,7 +26,7 @@ static bool equals(const char *text, const char *other)
 	return text != NULL && strcmp(text, other) == 0;
 }
 
-/* libdqlite finds a snapshot by its .meta file. One without that may be the user's: see dqlite_node/data/directory/member_files.py. */
+/* libdqlite finds a snapshot by its .meta file. One without that may be the user's: see dqlite_node/data/directory/foreign_files.py. */
 static bool is_of_log(const char *name)
 {
 	const char *final = strncmp(name, "tmp-", strlen("tmp-")) == 0 ? name + strlen("tmp-") : name;

@@ -72,7 +72,7 @@ def test_an_example_is_accepted(line, tmp_path, monkeypatch):
     """Its words are parsed, up to the point at which the command would run."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DQLITE_URL", "dqlite://127.0.0.1:9001/app")
-    monkeypatch.setattr("dqlite_dbapi.cli.arguments.hold_for", lambda _: None)  # starts a member
+    monkeypatch.setattr("dqlite_dbapi.cli.url_argument.hold_for", lambda _: None)  # starts a member
     for name in ("book.csv", "dump.sql"):
         (tmp_path / name).touch()
     line = line.partition(" <")[0].partition(" >")[0]

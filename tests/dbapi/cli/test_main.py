@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.main import cli
+from dqlite_dbapi.cli.url_argument import UrlCommand
 from tests.support import commandpage
 
 pytestmark = [pytest.mark.slow, pytest.mark.oldest]

@@ -14,7 +14,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import run as commands
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
-from dqlite_dbapi.drop_in.links import read_link
+from dqlite_dbapi.drop_in.link_files import read_link
 from dqlite_dbapi.snapshot import restore
 
 pytestmark = [pytest.mark.slow, pytest.mark.oldest]

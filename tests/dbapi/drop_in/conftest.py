@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from dqlite_dbapi.drop_in.links import write_link
+from dqlite_dbapi.drop_in.link_files import write_link
 
 
 @pytest.fixture

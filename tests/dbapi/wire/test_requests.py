@@ -8,9 +8,9 @@ import pytest
 
 from dqlite_dbapi.errors import DataError
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.message_layout import REQUESTS
+from dqlite_dbapi.wire.primitives import encode_text
 from dqlite_dbapi.wire.requests import HANDSHAKE, encode, encode_sql
-from dqlite_dbapi.wire.schema import REQUESTS
-from dqlite_dbapi.wire.values import encode_text
 
 
 def u64(*values):

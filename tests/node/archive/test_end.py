@@ -9,7 +9,7 @@ import pytest
 
 from dqlite_dbapi import ConnectionLost, Error, NodeInfo, Role, connect
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.archive.restore_points import NEWEST, Stamp
@@ -121,7 +121,7 @@ def test_no_gap_while_a_member_may_return(
     write(log, writer, 3)
     follow(writer._checkpointer.base, log)
     writer._checkpointer.base.history.discard()
-    monkeypatch.setattr("dqlite_node.archive.peers.PEER_TIMEOUT", timeout)
+    monkeypatch.setattr("dqlite_node.archive.peer_queries.PEER_TIMEOUT", timeout)
     monkeypatch.setattr(Peers, "_members", lambda _: [NodeInfo(7, "db2:9001", role, False)])
     monkeypatch.setattr(Peers, "_read_at", read_at)
     with pytest.raises(ArchiveError) as failure:

@@ -17,7 +17,7 @@ from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import KEPT_TERMS, remove_older
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Cluster, Previous, Start, Term
-from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.binding import libdqlite

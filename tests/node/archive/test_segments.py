@@ -16,9 +16,9 @@ from dqlite_node.archive.database_builder import Builder, Survey
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.history_reader import TOO_OLD
 from dqlite_node.archive.objects import Start
+from dqlite_node.archive.output_files import RestoreFiles
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import _try_each, survey
-from dqlite_node.archive.restore_files import RestoreFiles
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data.base.database_file import DatabaseFile

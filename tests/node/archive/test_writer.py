@@ -13,7 +13,7 @@ from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Start
 from dqlite_node.archive.owner import assign
-from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter

@@ -7,7 +7,7 @@ import _ssl
 import pytest
 
 from dqlite_dbapi.tls import login_context
-from dqlite_node.binding import tunnels
+from dqlite_node.binding import tls_handoff
 from dqlite_node.gate.self_signed import own_context
 from dqlite_node.gate.tls import connected_pair
 from tests.support.tunnels import CAN_CALL_DIRECTLY
@@ -24,17 +24,19 @@ def pair():
 
 @pytest.fixture
 def choose(monkeypatch):
-    monkeypatch.setattr(tunnels, "_method", "")
-    monkeypatch.delenv(tunnels.SWITCH, raising=False)
-    return lambda make_pair=pair: tunnels.try_direct_calls(make_pair) or tunnels.tls_method()
+    monkeypatch.setattr(tls_handoff, "_method", "")
+    monkeypatch.delenv(tls_handoff.SWITCH, raising=False)
+    return lambda make_pair=pair: (
+        tls_handoff.try_direct_calls(make_pair) or tls_handoff.tls_method()
+    )
 
 
 def test_a_tested_python_calls_directly(choose):
-    assert choose() == tunnels.DIRECT
+    assert choose() == tls_handoff.DIRECT
 
 
 def test_another_python(choose, monkeypatch):
-    monkeypatch.setattr(tunnels, "TESTED", ())
+    monkeypatch.setattr(tls_handoff, "TESTED", ())
     assert "not tested with this Python" in choose()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dqlite_node.cluster.chunk_support import MAX_RECORDS, ChunkSupport
-from dqlite_node.data.directory.state_files import CHUNK_SUPPORT_FILE
+from dqlite_node.data.directory.file_names import CHUNK_SUPPORT_FILE
 
 
 def test_an_old_record_does_not_undo_a_change(tmp_path):

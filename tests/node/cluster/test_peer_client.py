@@ -15,7 +15,7 @@ from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, JoinState
 from dqlite_node.cluster import member_list
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.process import stub_server
-from dqlite_node.process.stub_files import StubFiles
+from dqlite_node.process.stub_file_server import StubFiles
 from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 

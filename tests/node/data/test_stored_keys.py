@@ -17,7 +17,6 @@ from dqlite_node.archive.objects import (
     Term,
 )
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.lineage import (
     Origin,
     Source,
@@ -26,8 +25,9 @@ from dqlite_node.data.lineage import (
     read_successor,
     write_lineage,
 )
-from dqlite_node.data.manifest import open_for_changes, update_manifest, write_manifest
+from dqlite_node.data.overwrite_detection import open_for_changes, update_manifest, write_manifest
 from dqlite_node.data.resync_request import ResyncRequest, read_resync, write_resync
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 
 
 def test_the_checkpoint_record():

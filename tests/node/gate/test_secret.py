@@ -26,7 +26,7 @@ from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.directory.state_files import USERS_FILE
+from dqlite_node.data.directory.file_names import USERS_FILE
 from tests.support.leaders import STEADY
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network

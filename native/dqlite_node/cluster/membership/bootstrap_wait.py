@@ -19,7 +19,7 @@ from dqlite_node.addresses import same
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership.fencing import Answers
 from dqlite_node.cluster.membership.shared_settings import first_voters
-from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
+from dqlite_node.data.directory.file_names import FIRST_VOTERS_FILE
 from dqlite_node.errors import NodeStartError
 from dqlite_node.settings import Settings
 

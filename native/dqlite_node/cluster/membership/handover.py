@@ -10,7 +10,7 @@ from dqlite_dbapi import Client, Error, Health, MemberHealth, Profile, Role
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.membership.role_manager import FailureDetector, must_postpone
-from dqlite_node.cluster.replica.copy_rules import may_lead
+from dqlite_node.cluster.replica.trust_rules import may_lead
 from dqlite_node.cluster.roles import Assignment, MemberState
 
 HEALTH_TIMEOUT = 1.0  #: seconds to answer: a member that takes longer is no good successor

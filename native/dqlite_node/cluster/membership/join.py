@@ -28,7 +28,7 @@ from dqlite_node.data.directory.contents import (
     read_cluster,
     read_identity,
 )
-from dqlite_node.data.directory.state_files import INFO_FILE
+from dqlite_node.data.directory.file_names import INFO_FILE
 from dqlite_node.errors import ClusterJoinError, NodeStartError
 from dqlite_node.settings import Settings
 

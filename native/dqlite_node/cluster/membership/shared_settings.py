@@ -11,7 +11,7 @@ import re
 from dqlite_dbapi import Role
 from dqlite_dbapi.protocol.profile import NONE, SQLITE
 from dqlite_node.binding import libdqlite
-from dqlite_node.binding.functions import start_functions
+from dqlite_node.binding.function_launcher import start_functions
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.log.packed_segment import Codec
 from dqlite_node.settings import RoleOptions, Settings

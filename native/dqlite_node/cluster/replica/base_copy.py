@@ -25,17 +25,17 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import Segment, Segments
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.replica.copy_rules import is_source, may_lead, status_of_copy
+from dqlite_node.cluster.replica.trust_rules import is_source, may_lead, status_of_copy
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.reader import read_checkpoint
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import write_copy_status
 from dqlite_node.data.directory.contents import MIB, disk_space, folder_size
-from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign
-from dqlite_node.data.directory.state_files import COPY, HISTORY, QUARANTINE
-from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.directory.file_names import COPY, HISTORY, QUARANTINE
+from dqlite_node.data.directory.foreign_files import check_not_foreign, is_foreign
+from dqlite_node.data.log.compaction_lease import log_lease
 from dqlite_node.data.log.reader import Files, RemoteFiles, segment_at
 from dqlite_node.data.log.segments import closed_segments, encode_members
+from dqlite_node.data.verification_result import write_copy_status
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 

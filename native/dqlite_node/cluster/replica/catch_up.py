@@ -29,8 +29,8 @@ from dqlite_dbapi.protocol.health import WEIGHT_BITS, JoinState
 from dqlite_dbapi.replica_reads import ReplicaReader
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.directory.member_files import check_not_foreign
-from dqlite_node.data.directory.state_files import TOKENS_FILE
+from dqlite_node.data.directory.file_names import TOKENS_FILE
+from dqlite_node.data.directory.foreign_files import check_not_foreign
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 

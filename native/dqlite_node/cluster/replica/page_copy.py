@@ -15,7 +15,7 @@ from dqlite_dbapi.errors import DAMAGED_PAGE
 from dqlite_dbapi.wire.log import PAGE, ChunkTracker, Entry, MissingChunks, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.base.reader import SUM, read_checkpoint
-from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.log.compaction_lease import log_lease
 from dqlite_node.data.log.reader import Files, RemoteFiles, segment_at
 from dqlite_node.errors import FileDamaged, LogCut
 

@@ -21,8 +21,8 @@ from dqlite_dbapi.protocol.login import is_refusal
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.replica.copy_rules import is_source
 from dqlite_node.cluster.replica.page_copy import PageCopy, Pages
+from dqlite_node.cluster.replica.trust_rules import is_source
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.base.reader import SUM
 from dqlite_node.data.checkpoint.apply import Base

@@ -19,9 +19,17 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.cluster.replica import copy_rules
+from dqlite_node.cluster.replica.trust_rules import (
+    conclude,
+    conclude_as_spare,
+    ends_wait,
+    has_quorum_answered,
+    is_suspect,
+    regains_vote,
+    was_compared,
+)
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.errors import ClusterError, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
@@ -168,7 +176,7 @@ class Verifier:
         has_log = leads or (self.awaits_check and libdqlite.lag() is not None)
         if not has_log and roles.get(self._settings.address) == Role.SPARE:
             voters = {address for address, role in roles.items() if role == Role.VOTER}
-            self._record(copy_rules.conclude_as_spare(voters, self.status), version)
+            self._record(conclude_as_spare(voters, self.status), version)
             if not self.awaits_check:
                 self._compared_at = time.monotonic()  # no comparison is due
         elif leads or self._is_caught_up():
@@ -215,19 +223,19 @@ class Verifier:
             result = client.compare(listed, timeout, majority_with=address if is_first else "")
             result = self._rule_out_damage(client, listed, result)
             before = self._consult_peers(client, result, voters)
-        status = copy_rules.conclude(result, address, voters, before)
+        status = conclude(result, address, voters, before)
         is_certain = _difference(result, address) in (None, self._scrubbed)
         status = status if is_certain else status._replace(replacement=None)
-        is_compared = copy_rules.was_compared(result, address, voters)
+        is_compared = was_compared(result, address, voters)
         self._record(status, version, result.entry, is_compared=is_compared)
         self._failure = "; ".join(f"{each}: {reason}" for each, reason in result.skipped.items())
         with self._lock:
-            if version == self._version and copy_rules.has_quorum_answered(result, voters):
+            if version == self._version and has_quorum_answered(result, voters):
                 self._lacks_answers = False
                 self._apply()
         is_urgent = self.awaits_check or self._is_on_hold or status.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
-        return copy_rules.ends_wait(result, address, voters)
+        return ends_wait(result, address, voters)
 
     def _consult_peers(
         self, client: PeerClient, result: Verification, voters: set[str]
@@ -237,10 +245,10 @@ class Verifier:
         if self.is_unchecked and result.undecided and not status.is_undecided:
             status = status._replace(is_suspect=True)
         with suppress(Error):  # the next comparison asks again
-            if status.is_suspect and copy_rules.was_compared(result, address, voters):
-                is_still = copy_rules.is_suspect(result, address, voters, client.profile)
+            if status.is_suspect and was_compared(result, address, voters):
+                is_still = is_suspect(result, address, voters, client.profile)
                 status = status._replace(is_suspect=is_still)
-            if status.abstains and copy_rules.regains_vote(result, address, voters, client.profile):
+            if status.abstains and regains_vote(result, address, voters, client.profile):
                 status = status._replace(abstains=False)
         return status
 

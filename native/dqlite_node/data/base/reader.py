@@ -9,7 +9,7 @@ from dqlite_dbapi.backup import log_files
 from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
-from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.data.directory.file_names import BASE
 from dqlite_node.data.log.reader import Files, run_on
 
 READ_SIZE = 1 << 23  #: bytes that are read at a time

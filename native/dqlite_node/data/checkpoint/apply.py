@@ -34,7 +34,7 @@ from dqlite_node.data.base.page_changes import Changes, FileChange, PagesByFile,
 from dqlite_node.data.base.reader import encode_committed, read_committed
 from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_errors import damaged, read_whole
-from dqlite_node.data.directory.state_files import BASE, NEW_BASE
+from dqlite_node.data.directory.file_names import BASE, NEW_BASE
 from dqlite_node.data.history.store import History
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.repair import repair_log

@@ -16,7 +16,7 @@ from dqlite_node.data.directory.contents import disk_space
 from dqlite_node.data.history.store import History
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.data.log.snapshots import remove_snapshots
-from dqlite_node.data.manifest import is_frozen, update_manifest
+from dqlite_node.data.overwrite_detection import is_frozen, update_manifest
 from dqlite_node.errors import NodeStartError
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings

@@ -27,14 +27,7 @@ from dqlite_dbapi.util.durable import clear_flag, make_folder, set_flag, sync, s
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_dbapi.wire.log import Segments, is_open_segment
 from dqlite_node.channel import in_use
-from dqlite_node.data.directory.member_files import (
-    move_files,
-    own_paths,
-    snapshot_files,
-    temporary_file,
-)
-from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
-from dqlite_node.data.directory.state_files import (
+from dqlite_node.data.directory.file_names import (
     BASE,
     CORRUPT,
     HISTORY,
@@ -46,6 +39,13 @@ from dqlite_node.data.directory.state_files import (
     NEXT,
     QUARANTINE,
 )
+from dqlite_node.data.directory.foreign_files import (
+    move_files,
+    own_paths,
+    snapshot_files,
+    temporary_file,
+)
+from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
 from dqlite_node.errors import NodeStartError
 from dqlite_node.pinned_directory import with_real_path
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dqlite_node.data.directory.contents import damage_hint
-from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.data.directory.file_names import BASE
 from dqlite_node.errors import NodeStartError
 
 SHORTAGE_HINT = (

@@ -14,8 +14,8 @@ from pathlib import Path
 from dqlite_dbapi.util.data_directory import SUBFOLDER
 from dqlite_dbapi.util.durable import clear_flag, set_flag
 from dqlite_node.data.directory.contents import prepare_directory
-from dqlite_node.data.directory.member_files import check_not_foreign, own_files
-from dqlite_node.data.directory.state_files import RESTORING_FILE
+from dqlite_node.data.directory.file_names import RESTORING_FILE
+from dqlite_node.data.directory.foreign_files import check_not_foreign, own_files
 from dqlite_node.data.directory.subfolder import find_folder, has_member, nest
 from dqlite_node.errors import ArchiveError, NodeStartError
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from dqlite_dbapi.util.durable import set_flag
 from dqlite_dbapi.util.escaping import shell_words
-from dqlite_node.data.directory.member_files import has_own_content
-from dqlite_node.data.directory.state_files import SECURED_FILE, USERS_FILE
+from dqlite_node.data.directory.file_names import SECURED_FILE, USERS_FILE
+from dqlite_node.data.directory.foreign_files import has_own_content
 from dqlite_node.errors import NodeStartError
 from dqlite_node.pinned_directory import with_real_path
 

@@ -11,8 +11,7 @@ from dqlite_dbapi.util.data_directory import LOCK_FILE, SUBFOLDER, member_folder
 from dqlite_dbapi.util.durable import make_folder, sync
 from dqlite_dbapi.wire.log import Segments
 from dqlite_node.data.directory.contents import unusable
-from dqlite_node.data.directory.member_files import has_own_content, is_own
-from dqlite_node.data.directory.state_files import (
+from dqlite_node.data.directory.file_names import (
     BASE,
     INFO_FILE,
     LIBDQLITE_LOCK,
@@ -20,6 +19,7 @@ from dqlite_node.data.directory.state_files import (
     METADATA_FILES,
     RESTORING_FILE,
 )
+from dqlite_node.data.directory.foreign_files import has_own_content, is_own
 from dqlite_node.errors import NodeStartError
 from dqlite_node.settings import Settings
 

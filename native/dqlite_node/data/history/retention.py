@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.data.directory.contents import MIB, disk_space
-from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.data.directory.file_names import BASE
 
 MAX_BYTES = 2**30  #: bytes, by default; less on a small disk
 FACTOR = 10  #: large transactions may add this multiple of the databases' size to the default

@@ -27,8 +27,8 @@ from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base.database_file import SYNC_BYTES
 from dqlite_node.data.base.page_changes import ChangedFiles, PageNumbers
 from dqlite_node.data.directory.contents import MIB
-from dqlite_node.data.directory.member_files import remove_own
-from dqlite_node.data.directory.state_files import BASE, HISTORY
+from dqlite_node.data.directory.file_names import BASE, HISTORY
+from dqlite_node.data.directory.foreign_files import remove_own
 from dqlite_node.data.history import retention
 from dqlite_node.data.history.clock_jumps import Jump, Tick, jumps_in
 from dqlite_node.data.history.retention import (

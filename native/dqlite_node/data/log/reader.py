@@ -28,8 +28,8 @@ from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.wire import log
 from dqlite_dbapi.wire.log import PAGE, Segment, Segments, Transaction, is_open_segment
 from dqlite_node.data.directory.file_errors import reading
-from dqlite_node.data.directory.state_files import BASE, HISTORY
-from dqlite_node.data.log.lease import log_lease
+from dqlite_node.data.directory.file_names import BASE, HISTORY
+from dqlite_node.data.log.compaction_lease import log_lease
 from dqlite_node.data.log.packed_segment import Codec, PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 

@@ -16,7 +16,7 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire import log
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.directory.file_errors import damaged, read_whole
-from dqlite_node.data.directory.state_files import METADATA_FILES
+from dqlite_node.data.directory.file_names import METADATA_FILES
 from dqlite_node.errors import NodeStartError
 
 #: The files `metadata1` and `metadata2` beside the log: format, version, term, vote.

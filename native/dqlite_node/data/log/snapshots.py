@@ -19,8 +19,8 @@ from typing import IO
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.binding.libdqlite import checksum, unpack
 from dqlite_node.data.directory.file_errors import damaged, read_whole, reading
-from dqlite_node.data.directory.member_files import snapshot_files, temporary_file
-from dqlite_node.data.directory.state_files import SNAPSHOT
+from dqlite_node.data.directory.file_names import SNAPSHOT
+from dqlite_node.data.directory.foreign_files import snapshot_files, temporary_file
 
 BY_PATH = 2  #: format of a snapshot that only names the files, for native/member/replication
 _BATCH_PAGES = 256  #: pages that are read at a time

@@ -24,7 +24,7 @@ from dqlite_node.data.directory.contents import (
     remove_data,
     write_identity,
 )
-from dqlite_node.data.directory.state_files import BOOTSTRAP_FILE, METADATA_FILES
+from dqlite_node.data.directory.file_names import BOOTSTRAP_FILE, METADATA_FILES
 
 
 def bootstrap_cluster(identity: Identity, directory: Path) -> None:

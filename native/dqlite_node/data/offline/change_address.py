@@ -12,7 +12,7 @@ from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import Identity, has_data, is_joining
 from dqlite_node.data.directory.file_errors import read_whole
-from dqlite_node.data.directory.state_files import MOVING_FILE
+from dqlite_node.data.directory.file_names import MOVING_FILE
 from dqlite_node.data.history.store import History
 from dqlite_node.data.lineage import (
     MOVED,

@@ -17,14 +17,8 @@ from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import link_to_quarantine, log_files
 from dqlite_node.data.directory.file_errors import damaged, read_whole
-from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign, remove_own
-from dqlite_node.data.directory.state_files import (
-    BASE,
-    HISTORY,
-    METADATA_FILES,
-    NEXT,
-    OLD_DATA_FILE,
-)
+from dqlite_node.data.directory.file_names import BASE, HISTORY, METADATA_FILES, NEXT, OLD_DATA_FILE
+from dqlite_node.data.directory.foreign_files import check_not_foreign, is_foreign, remove_own
 from dqlite_node.data.log.repair import repair_log
 from dqlite_node.data.log.segments import (
     METADATA,

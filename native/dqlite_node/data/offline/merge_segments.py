@@ -15,7 +15,7 @@ from dqlite_dbapi.util.durable import sync, write_file
 from dqlite_dbapi.wire import log
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.file_errors import read_whole
-from dqlite_node.data.directory.state_files import MERGED
+from dqlite_node.data.directory.file_names import MERGED
 from dqlite_node.data.log.segments import Segment, closed_segments, intact
 from dqlite_node.errors import NodeStartError
 

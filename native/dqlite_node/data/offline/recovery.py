@@ -22,12 +22,11 @@ from dqlite_dbapi import NodeInfo, Role
 from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.util.data_directory import directory_of
 from dqlite_dbapi.util.durable import sync, sync_tree
-from dqlite_dbapi.util.times import format_time
+from dqlite_dbapi.util.time_format import format_time
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.checkpoint.page_check import Damage, StoredDatabase
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.directory.contents import (
     STAGING_HINT,
     DirectoryLock,
@@ -43,8 +42,8 @@ from dqlite_node.data.directory.contents import (
     write_cluster,
     write_identity,
 )
-from dqlite_node.data.directory.member_files import check_reserved_names, move_files, own_files
-from dqlite_node.data.directory.state_files import LIBDQLITE_LOCK
+from dqlite_node.data.directory.file_names import LIBDQLITE_LOCK
+from dqlite_node.data.directory.foreign_files import check_reserved_names, move_files, own_files
 from dqlite_node.data.directory.subfolder import find_folder
 from dqlite_node.data.history.clock_jumps import Tick
 from dqlite_node.data.history.store import History
@@ -60,10 +59,11 @@ from dqlite_node.data.lineage import (
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.segments import closed_segments, read_segment
 from dqlite_node.data.log.snapshots import drop_newest_snapshot
-from dqlite_node.data.manifest import check_not_mixed, open_for_changes
 from dqlite_node.data.offline.install_copy import finish_install
 from dqlite_node.data.offline.salvage_log import drop_damaged, restore_metadata
+from dqlite_node.data.overwrite_detection import check_not_mixed, open_for_changes
 from dqlite_node.data.resync_request import clear_resync, read_resync
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.errors import NodeError
 
 CONNECT_TIMEOUT = 1.0  #: seconds in which a running member accepts a connection

@@ -14,7 +14,7 @@ from dqlite_dbapi.wire.log import Segment
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import corrupt_segments
 from dqlite_node.data.directory.file_errors import read_whole
-from dqlite_node.data.directory.state_files import METADATA_FILES
+from dqlite_node.data.directory.file_names import METADATA_FILES
 from dqlite_node.data.log.segments import METADATA, closed_segments, intact, open_segments
 from dqlite_node.data.log.snapshots import newest_snapshot
 

@@ -33,8 +33,8 @@ from dqlite_dbapi.protocol.effects import (
 )
 from dqlite_dbapi.protocol.leader import connect_queue
 from dqlite_dbapi.protocol.leader.connect_queue import Group
+from dqlite_dbapi.protocol.leader.failover_detection import SuccessorSearch
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
-from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 from tests.support.flows import ScriptedCluster

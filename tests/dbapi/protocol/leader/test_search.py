@@ -8,8 +8,8 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost, NoLeader, OperationalError
 from dqlite_dbapi.nodestore import MemoryNodeStore
+from dqlite_dbapi.protocol.leader.failover_detection import SuccessorSearch
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
-from dqlite_dbapi.protocol.leader.successor import SuccessorSearch
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire.responses import ListedMember
 from tests.support.flows import ScriptedCluster

@@ -11,7 +11,7 @@ from dqlite_dbapi import Client, NoLeader, Role, connect
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node import ClusterJoinError, Node
 from dqlite_node.cluster.membership.join import waiting_weight
-from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
+from dqlite_node.data.directory.file_names import FIRST_VOTERS_FILE
 from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write

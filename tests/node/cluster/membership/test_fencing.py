@@ -16,7 +16,7 @@ from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli import doctor
-from dqlite_node.data.directory.state_files import ORIGIN_FILE, REPLACED_FILE
+from dqlite_node.data.directory.file_names import ORIGIN_FILE, REPLACED_FILE
 from dqlite_node.data.lineage import read_origin
 from dqlite_node.data.offline.recovery import Recovery
 from tests.support.crashes import crashes
@@ -60,9 +60,9 @@ def prepared(tmp_path_factory):
 def old(hosts, prepared, monkeypatch):
     """Hosts at the addresses of `prepared`, with copies of its directories."""
     monkeypatch.setattr(
-        "dqlite_dbapi.protocol.leader.second_cluster.GRACE", 5.0
+        "dqlite_dbapi.protocol.leader.same_cluster_check.GRACE", 5.0
     )  # for a busy machine
-    monkeypatch.setattr("dqlite_dbapi.protocol.leader.second_cluster.MAX_WAIT", 5.0)
+    monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.MAX_WAIT", 5.0)
     monkeypatch.setattr("dqlite_dbapi.nodestore._shared", OrderedDict())  # new clients
     four = hosts(4)
     four.addresses = list(prepared.addresses)

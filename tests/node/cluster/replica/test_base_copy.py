@@ -20,12 +20,12 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica.base_copy import BaseCopy, lacks_log
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.log.segments import closed_segments
-from dqlite_node.data.manifest import open_for_changes
 from dqlite_node.data.offline import install_copy as exchange_module
 from dqlite_node.data.offline.install_copy import finish_install, install_copy
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.data.overwrite_detection import open_for_changes
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.settings import Settings
 from tests.faults.replicas import replicas_agree

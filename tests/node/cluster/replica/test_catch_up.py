@@ -13,7 +13,7 @@ from dqlite_node import LocalCluster, NodeNotRunningError
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica import catch_up
 from dqlite_node.data.directory.contents import quarantine
-from dqlite_node.data.directory.state_files import TOKENS_FILE
+from dqlite_node.data.directory.file_names import TOKENS_FILE
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.killed import killed_at

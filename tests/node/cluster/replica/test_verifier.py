@@ -15,9 +15,9 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.data.resync_request import ResyncRequest, read_resync, write_resync
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 from tests.support.forgery import (
     OPTIONS,
     RIGHT,

@@ -21,7 +21,7 @@ from dqlite_node.data.directory.contents import (
     read_identity,
     write_identity,
 )
-from dqlite_node.data.directory.member_files import own_files
+from dqlite_node.data.directory.foreign_files import own_files
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from dqlite_node import App, Node, NodeStartError
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.contents import link_to_quarantine
+from dqlite_node.data.directory.file_names import SECURED_FILE, STATE, USERS_FILE
 from dqlite_node.data.directory.secured_flag import is_secured
-from dqlite_node.data.directory.state_files import SECURED_FILE, STATE, USERS_FILE
 from dqlite_node.data.offline.recovery import Recovery
 from tests.support.logins import OLD
 

@@ -14,7 +14,7 @@ from dqlite_dbapi import OperationalError, connect
 from dqlite_dbapi.util.data_directory import LOCK_FILE, SUBFOLDER
 from dqlite_node import App, Node
 from dqlite_node.data.directory.contents import quarantine
-from dqlite_node.data.directory.member_files import is_own
+from dqlite_node.data.directory.foreign_files import is_own
 from tests.support.directories import ENDINGS, content_of, put_files, script_in, sql_in
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_dbapi.wire.log import PAGE, Segments
 from dqlite_node import LocalCluster
-from dqlite_node.data.directory.state_files import HISTORY
+from dqlite_node.data.directory.file_names import HISTORY
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader, RemoteFiles
 
 

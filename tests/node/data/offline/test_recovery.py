@@ -15,9 +15,9 @@ from click.testing import CliRunner
 from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
 from dqlite_node.__main__ import cli
-from dqlite_node.data.copy_status import CopyStatus, write_copy_status
 from dqlite_node.data.offline import recovery
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.data.verification_result import CopyStatus, write_copy_status
 from dqlite_node.local_cluster import reserve_port
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write

@@ -26,9 +26,9 @@ from dqlite_dbapi.sql.identifiers import (
 
 from .catalog import SchemaRow
 from .log import log
-from .preserved_tracker import BatchTracker
+from .preserved_trigger_guard import BatchTracker
 from .strict_mode import follows_sqlite, refuse
-from .triggers import SUSPENDED, event_of
+from .trigger_suspension import SUSPENDED, event_of
 
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)

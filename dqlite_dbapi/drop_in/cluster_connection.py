@@ -16,7 +16,7 @@ from dqlite_dbapi.core.rows import Parameters, Reply, RowBuffer
 from dqlite_dbapi.core.transaction import begins_in_sqlite3
 from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.drop_in.progress_handler import INTERRUPTED, calling_handler
-from dqlite_dbapi.drop_in.settings import SettingsConnection
+from dqlite_dbapi.drop_in.sqlite_limits import SettingsConnection
 from dqlite_dbapi.errors import (
     CommitUnknown,
     Deadlock,

@@ -13,8 +13,8 @@ from functools import partial
 from dqlite_dbapi.errors import ClusterConflict, Error
 from dqlite_dbapi.protocol.effects import Flow, Open, Race, SideFlow, Sleep
 from dqlite_dbapi.protocol.identity import TrustedMembers, are_disjoint
-from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.membership import is_leader
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember

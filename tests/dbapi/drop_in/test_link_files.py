@@ -10,7 +10,13 @@ from urllib.parse import unquote
 
 import pytest
 
-from dqlite_dbapi.drop_in.links import VARIABLE, backup_path, find_database, read_link, write_link
+from dqlite_dbapi.drop_in.link_files import (
+    VARIABLE,
+    backup_path,
+    find_database,
+    read_link,
+    write_link,
+)
 
 pytestmark = pytest.mark.versions
 

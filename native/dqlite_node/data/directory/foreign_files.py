@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from dqlite_dbapi.util.data_directory import SUBFOLDER
-from dqlite_node.data.directory.state_files import ANY_NAME, SNAPSHOT, TEMPORARY, look_up
+from dqlite_node.data.directory.file_names import ANY_NAME, SNAPSHOT, TEMPORARY, look_up
 from dqlite_node.errors import NodeStartError
 
 _SAMPLE = 4096  #: bytes

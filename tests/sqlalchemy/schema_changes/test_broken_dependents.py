@@ -7,8 +7,8 @@ from alembic.util import CommandError
 
 import dqlite_dbapi
 from sqlalchemy_dqlite.dbapi import DqliteDialect
-from sqlalchemy_dqlite.schema_changes.dependents import Dependents
-from sqlalchemy_dqlite.schema_changes.preserved_tracker import BatchTracker
+from sqlalchemy_dqlite.schema_changes.broken_dependents import Dependents
+from sqlalchemy_dqlite.schema_changes.preserved_trigger_guard import BatchTracker
 
 TABLES = "CREATE TABLE t (a, b); CREATE TABLE other (x); CREATE TABLE log (n, b);"
 #: As a rebuild does it, without the checks of ALTER TABLE.

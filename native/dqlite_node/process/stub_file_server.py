@@ -13,9 +13,9 @@ from dqlite_dbapi.errors import DAMAGED_PAGE, OperationalError
 from dqlite_dbapi.protocol.membership import REPAIR
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.data.checkpoint.page_check import RANGE_PAGES, StoredDatabase
-from dqlite_node.data.copy_status import read_copy_status
-from dqlite_node.data.directory.state_files import BASE_AND_LOG
+from dqlite_node.data.directory.file_names import BASE_AND_LOG
 from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.data.verification_result import read_copy_status
 
 _DATABASE = re.compile(r"base/\d+")
 _MAX_FILE_SIZE = 1 << 43  #: bytes

@@ -19,10 +19,10 @@ from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, Message
-from dqlite_node.data.manifest import freeze
+from dqlite_node.data.overwrite_detection import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import with_real_path
-from dqlite_node.process.container import Rank, is_in_container, rank_of
+from dqlite_node.process.container_lifetime import Rank, is_in_container, rank_of
 from dqlite_node.process.option_conflicts import OptionMatch, Options, compare, needs_restart
 from dqlite_node.process.socket_files import SocketFiles
 

@@ -26,8 +26,7 @@ from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.wire.log import VERSION_SIZE, Segments, is_open_segment
 from dqlite_node.data.base.reader import COMMITTED, read_checkpoint, read_committed
 from dqlite_node.data.directory.contents import data_files
-from dqlite_node.data.directory.secured_flag import mark_secured
-from dqlite_node.data.directory.state_files import (
+from dqlite_node.data.directory.file_names import (
     BASE,
     HISTORY,
     MANIFEST,
@@ -35,6 +34,7 @@ from dqlite_node.data.directory.state_files import (
     NEXT,
     STATE,
 )
+from dqlite_node.data.directory.secured_flag import mark_secured
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.stale_segments import (
     has_transactions,

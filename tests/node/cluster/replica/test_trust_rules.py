@@ -7,7 +7,7 @@ import pytest
 from dqlite_dbapi import Profile, Verification
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, judge
-from dqlite_node.cluster.replica.copy_rules import (
+from dqlite_node.cluster.replica.trust_rules import (
     conclude,
     ends_wait,
     is_source,
@@ -15,8 +15,8 @@ from dqlite_node.cluster.replica.copy_rules import (
     regains_vote,
     status_of_copy,
 )
-from dqlite_node.data.copy_status import CopyStatus, read_copy_status, write_copy_status
 from dqlite_node.data.resync_request import ResyncRequest
+from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 
 EARLIER = CopyStatus("the copies differ")
 

@@ -36,14 +36,14 @@ from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
 from ..schema_changes.log import log
-from ..schema_changes.preserved_tracker import BatchTracker
+from ..schema_changes.preserved_trigger_guard import BatchTracker
 from ..schema_changes.statement_effects import direct_effects
 from ..schema_changes.strict_mode import OPT_OUT, follows_sqlite, is_strict
 from .affected_tables import may_change_rows
+from .committed_revisions import Progress, Uncommitted
 from .foreign_key_check import OrphanCheck
 from .foreign_keys import ForeignKeyGuard
 from .lock import NAME, MigrationLock
-from .progress import Progress, Uncommitted
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")

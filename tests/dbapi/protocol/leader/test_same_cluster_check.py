@@ -7,8 +7,8 @@ import pytest
 from dqlite_dbapi import ClusterConflict
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol.leader.same_cluster_check import GRACE
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
-from dqlite_dbapi.protocol.leader.second_cluster import GRACE
 from dqlite_dbapi.wire.responses import ListedMember
 from tests.support.flows import ScriptedCluster, failure, listing, server
 

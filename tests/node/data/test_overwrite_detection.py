@@ -17,7 +17,7 @@ from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.wire.log import Segment
 from dqlite_node.archive.restore import restore_member, survey
 from dqlite_node.cli.time_format import NEWEST
-from dqlite_node.data.directory.state_files import MANIFEST, STATE
+from dqlite_node.data.directory.file_names import MANIFEST, STATE
 from dqlite_node.data.log.stale_segments import stale_closed_segments
 from dqlite_node.data.offline.recovery import Recovery
 from tests.support.directories import ENDINGS, member_pid, script_in, sql_in

@@ -15,7 +15,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
 from dqlite_dbapi.protocol.effects import SILENCE, Flow, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_member
 from dqlite_dbapi.protocol.leader.connect_queue import Group, Ticket
-from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 

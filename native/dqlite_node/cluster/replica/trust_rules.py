@@ -11,8 +11,8 @@ from dqlite_dbapi import Profile, Verification
 from dqlite_dbapi.backup.source_member import can_replace_leader
 from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
-from dqlite_node.data.copy_status import CopyStatus
 from dqlite_node.data.resync_request import ResyncRequest
+from dqlite_node.data.verification_result import CopyStatus
 
 MAX_OUTVOTED = 20  #: databases that a status names; with more, the copy abstains for all
 _SPARE = (

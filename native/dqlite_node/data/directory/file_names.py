@@ -1,6 +1,6 @@
 """The table of all files and folders that a member makes in its data directory.
 
-`member_files` uses it to distinguish them from the user's, so declare each new one here.
+`foreign_files` uses it to distinguish them from the user's, so declare each new one here.
 """
 
 from __future__ import annotations

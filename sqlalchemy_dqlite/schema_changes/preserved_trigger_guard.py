@@ -24,11 +24,11 @@ from dqlite_dbapi.errors import IntegrityError, OperationalError
 from dqlite_dbapi.sql import Kind, Statement, quoted
 from dqlite_dbapi.sql.identifiers import fold, names_in
 
-from . import triggers
 from .log import log
 from .recreated_objects import CreateDDL, find_replaced, parse_create, replacing
 from .statement_effects import direct_effects
 from .strict_mode import OPT_OUT, follows_sqlite, is_strict, refuse
+from .trigger_suspension import is_suspended, may_fire, resumed, suspended, verb
 
 _TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
 _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
@@ -104,7 +104,7 @@ class BatchTracker:
         virtual = {fold(name) for (name,) in (yield _VIRTUAL)}
         for each in _parse_rows((yield _TRIGGERS)):
             if fold(each.name) in self.kept and not virtual & direct_effects(each.sql).tables:
-                yield from self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
+                yield from self._redefine(each, suspended(resumed(each.sql)))
         self.has_suspended = True
 
     @property
@@ -116,7 +116,7 @@ class BatchTracker:
         """Let the commits of this revision store the triggers as suspended."""
         yield from self.suspend()
         self.is_shared = True
-        if names := [each.name for each in self.kept.values() if triggers.is_suspended(each.sql)]:
+        if names := [each.name for each in self.kept.values() if is_suspended(each.sql)]:
             log.warning(
                 "a batch loses these triggers on SQLite, so they now fire for no connection: %s."
                 " If this run is killed, they stay suspended until a run succeeds",
@@ -127,14 +127,14 @@ class BatchTracker:
         """Let the suspended triggers fire again, also those of an earlier run that was killed."""
         self.has_suspended = self.is_shared = False
         for each in _parse_rows((yield _TRIGGERS)):
-            if triggers.is_suspended(each.sql) and table in (None, fold(each.table)):
-                yield from self._redefine(each, triggers.resumed(each.sql))
+            if is_suspended(each.sql) and table in (None, fold(each.table)):
+                yield from self._redefine(each, resumed(each.sql))
 
     def finish(self) -> None:
         """Resume the triggers, and warn of those that have missed writes or are now doubled."""
         self._run_steps(self.resume())
         for name, each in self.kept.items():
-            if name in self.paused and triggers.may_fire(each.sql, self._writes[fold(each.table)]):
+            if name in self.paused and may_fire(each.sql, self._writes[fold(each.table)]):
                 log.warning(
                     "trigger %s has not fired for the migration's writes to %s, since a batch"
                     " loses it on SQLite. It fires again from now on",
@@ -144,7 +144,7 @@ class BatchTracker:
         self.paused = set()
         added, self._added = self._added, []
         for new, old in product(added, self.kept.values()):
-            same_verb = triggers.verb(new.sql) == triggers.verb(old.sql)
+            same_verb = verb(new.sql) == verb(old.sql)
             if same_verb and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
                 message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
                 log.warning(message, old.name, new.name)
@@ -160,7 +160,7 @@ class BatchTracker:
             for name, kept in list(self.kept.items()):
                 if names in ({"trigger", name}, {"table", fold(kept.table)}):
                     del self.kept[name]
-                    has_fired = triggers.may_fire(kept.sql, self._writes[fold(kept.table)])
+                    has_fired = may_fire(kept.sql, self._writes[fold(kept.table)])
                     if has_fired and "exists" in names_in(statement.text):
                         self._fired[kept.meaning] = kept
             if any(names == {"trigger", name} for name in self._replaced):
@@ -189,7 +189,7 @@ class BatchTracker:
                 for each in self.kept.values():
                     head = f"error in trigger {each.name}"
                     is_named = error.message.startswith((f"{head}: ", f"{head} after "))
-                    if is_named and triggers.is_suspended(each.sql):
+                    if is_named and is_suspended(each.sql):
                         yield self.drop_broken(each.name, error.message)
                         break
                 else:
@@ -200,7 +200,7 @@ class BatchTracker:
     def drop_broken(self, name: str, reason: str) -> str:
         """Log that a kept trigger is broken, and return the statement that drops it."""
         message = "trigger %s no longer works (%s), and is dropped as on SQLite: %s"
-        log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
+        log.warning(message, name, reason, resumed(self.kept.pop(fold(name)).sql))
         return f"DROP TRIGGER main.{quoted(name)}"
 
     def _create(self, new: CreateDDL) -> Steps[None]:
@@ -222,7 +222,7 @@ class BatchTracker:
                 hint = f"it is UNIQUE, and the new one is not: drop it first. {OPT_OUT}"
                 raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
         yield from replacing(old, new)
-        if old is not None and old.meaning != new.meaning and not triggers.is_suspended(old.sql):
+        if old is not None and old.meaning != new.meaning and not is_suspended(old.sql):
             log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
         elif old is not None:
             log.info("the new %s %s replaces the former one", new.kind, new.name)
@@ -231,7 +231,7 @@ class BatchTracker:
         """Return the kept trigger that `new` restores under another name."""
         for old in _parse_rows((yield _TRIGGERS)):
             if old.meaning == new.meaning and fold(old.name) != fold(new.name):
-                if fold(old.name) in self.kept or triggers.is_suspended(old.sql):
+                if fold(old.name) in self.kept or is_suspended(old.sql):
                     return old
                 log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
         return None
@@ -239,14 +239,14 @@ class BatchTracker:
     def _require_not_fired(self, old: CreateDDL) -> Steps[None]:
         """Refuse a trigger that may have changed its table in this revision; warn of any other."""
         table = fold(old.table)
-        if not triggers.may_fire(old.sql, self._writes[table]):
+        if not may_fire(old.sql, self._writes[table]):
             return
         problem = (
             f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
             f" so it was in force for the migration's writes to {old.table}"
         )
         hint = "Drop the trigger before these writes"
-        is_recent = triggers.may_fire(old.sql, self._revision_writes[table])
+        is_recent = may_fire(old.sql, self._revision_writes[table])
         if not is_recent or table not in direct_effects(old.sql).tables:
             log.warning("%s. %s, if it must not fire for them", problem, hint)
         elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):

@@ -13,7 +13,7 @@ import pytest
 import scramp
 
 from dqlite_dbapi import InterfaceError, parse_options
-from dqlite_dbapi.credentials import Credentials, Secrets
+from dqlite_dbapi.passwords import Credentials, Secrets
 from dqlite_dbapi.protocol import login, users
 from dqlite_dbapi.tls import from_options
 from dqlite_dbapi.util.redaction import shown_url

@@ -11,8 +11,8 @@ import pytest
 import sqlite_vec
 
 from dqlite_dbapi import sqlite3
-from dqlite_dbapi.drop_in.cluster import ClusterConnection
-from dqlite_dbapi.drop_in.links import write_link
+from dqlite_dbapi.drop_in.cluster_connection import ClusterConnection
+from dqlite_dbapi.drop_in.link_files import write_link
 from dqlite_node import LocalCluster
 from tests.support.components import need
 from tests.support.swallow import SwallowingProxy

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import clear_flag, write_file
-from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.data.directory.file_names import BASE
 from dqlite_node.data.resync_request import ResyncRequest
 
 _FILE = f"{BASE}/finding"
@@ -27,7 +27,7 @@ class CopyStatus(NamedTuple):
     `is_undecided`: copies differ, and no majority agrees. `abstains`: the data was taken from
     another member, so its agreement with that one proves nothing. `outvoted_in`: the databases in
     which a majority has outvoted it. `is_suspect`: in a dispute, it should not lead.
-    `cluster.copy_rules` decides all of these.
+    `cluster.replica.trust_rules` decides all of these.
     """
 
     trouble: str = ""

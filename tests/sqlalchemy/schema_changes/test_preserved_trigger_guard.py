@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 from alembic.util import CommandError
 
-from sqlalchemy_dqlite.schema_changes.triggers import suspended
+from sqlalchemy_dqlite.schema_changes.trigger_suspension import suspended
 from tests.support.migrations import run_revisions
 
 STAMP = "CREATE TRIGGER stamp AFTER UPDATE OF a ON t BEGIN UPDATE t SET n = n + 1; END"
