@@ -10,6 +10,7 @@ address | thread) ;;
 esac
 
 python=$(realpath -s "${VENV:-.venv}/bin/python")
+cache=$PWD/build/sanitize-cache # remembers failed tests, which the next sample must include
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -25,7 +26,7 @@ run() {
         preload="$preload $(gcc -print-file-name="$name")"
     done
     shift
-    (cd "$work/code" && LD_PRELOAD="$preload" "$python" -m pytest -q -p no:randomly "$@")
+    (cd "$work/code" && LD_PRELOAD="$preload" "$python" -m pytest -q -p no:randomly -o cache_dir="$cache" "$@")
 }
 
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc

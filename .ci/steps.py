@@ -53,6 +53,7 @@ EVERYTHING = (
 )
 #: Targets that show that a checker of the matrix can fail.
 FAULTY_BUILDS = ("uncompared", "forgetful", "unwoken")
+IS_CLEAN = 'changed=$(git status --porcelain) && echo "$changed" && [ -z "$changed" ]'
 
 
 class Level(Enum):
@@ -101,7 +102,6 @@ def ci_steps() -> list[Step]:
 
     Seeds are fixed, so that a failure can be repeated.
     """
-    is_clean = 'changed=$(git status --porcelain) && echo "$changed" && [ -z "$changed" ]'
     return [
         _make("ready-test-core", name="build"),  # apt needs capabilities
         # The README's command has to work without them, and before other steps install packages.
@@ -120,7 +120,7 @@ def ci_steps() -> list[Step]:
         _make("faults-short", FAULTS),
         _make("slice", MATRIX, "--seconds 5 --seed 1"),
         _make("outages", OUTAGES, "--quick --lanes 2 --seed 1", name="outages-short"),
-        Step("clean-checkout", f"[ ! -e .git ] || ({is_clean})", EVERYTHING),
+        Step("clean-checkout", f"[ ! -e .git ] || ({IS_CLEAN})", EVERYTHING),
     ]
 
 
@@ -161,7 +161,7 @@ def _short_steps(seed: int) -> list[Step]:
         _make("windows", TESTS + WINDOWS),
         _make("test-client DQLITE_NATIVE=off", OTHER_TESTS + WINDOWS),
         _make("containers", CONTAINERS + MANUAL),
-        _make("installs", INSTALLS + README),
+        Step("installs", f"{IS_CLEAN} && make installs", INSTALLS + README),  # it installs HEAD
         _make("wheel", WHEEL + README),
         _on_python(oldest, quick, TESTS),
         _on_python(newest, quick, TESTS),

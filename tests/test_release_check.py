@@ -271,7 +271,7 @@ def test_a_sample_of_tests_ends_at_its_limit_and_follows_its_seed(tmp_path):
     def passed(options):
         output = shell(
             f"cd {tmp_path}; PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable}"
-            f" -m pytest -v -p tests.support.sampling {options}"
+            f" -m pytest -v -p tests.support.sampling {options} || :"
         )
         return re.findall(r"(\w+) PASSED", output)
 
@@ -280,3 +280,7 @@ def test_a_sample_of_tests_ends_at_its_limit_and_follows_its_seed(tmp_path):
     assert len(everything) == 20
     assert passed("--shuffle=1 --stop-after=0") == everything[:1]
     assert passed("--shuffle=2") != everything
+    (tmp_path / "test_new.py").write_text("def test_new(): assert False\n")
+    assert passed("--shuffle=1") == everything
+    (tmp_path / "test_new.py").write_text("def test_new(): pass\n")
+    assert passed("--stop-after=0") == ["test_0", "test_new"]  # late, but it had failed

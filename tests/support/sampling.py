@@ -21,14 +21,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Shuffle across files. pytest-randomly keeps files together, so a sample would have few."""
-    if config.option.shuffle is not None:
-        random.Random(config.option.shuffle).shuffle(items)
+    """Shuffle across files. pytest-randomly keeps files together, so a sample would have few.
+
+    A new test does not change the order of the others.
+    """
+    if (seed := config.option.shuffle) is not None:
+        items.sort(key=lambda item: random.Random(f"{seed} {item.nodeid}").random())
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skip a test that would start too late. The time counts from the first test."""
+    """Skip a test that would start too late, unless it failed when it last ran.
+
+    The time counts from the first test.
+    """
     now, minutes = time.monotonic(), item.config.option.stop_after
-    if now > item.config.stash.setdefault(DEADLINE, now + 60 * minutes):
+    is_late = now > item.config.stash.setdefault(DEADLINE, now + 60 * minutes)
+    if is_late and item.nodeid not in item.config.cache.get("cache/lastfailed", {}):
         pytest.skip(f"left out of this sample of {minutes:g} minutes")
