@@ -135,7 +135,7 @@ class MemberHold:
         A private member restarts with the address that another process specifies.
         """
         member = _members.get(self.key)
-        return member is not None and bool(member.address) and member.address not in store.initial
+        return member is not None and bool(member.address) and member.address not in store.given
 
     def explain(self, error: NoLeader) -> None:
         """Add the member's problem to `error` as a hint, or raise the error that stopped it."""

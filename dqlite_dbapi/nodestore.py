@@ -40,7 +40,7 @@ class MemoryNodeStore:
 
     def __init__(self, addresses: tuple[str, ...], known: Sequence[ListedMember] = ()) -> None:
         """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
-        self.initial = addresses  #: with the option `dir`, that member's address is the first
+        self.given = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _voters_first(known)
         #: The addresses that the program has named: without any others, those of its file.
         self.seeds = addresses or self._learned
@@ -55,7 +55,7 @@ class MemoryNodeStore:
     def candidates(self) -> tuple[str, ...]:
         """The addresses in the order to try: the last leader first, slow members last."""
         leader = (self._leader,) if self._leader else ()
-        addresses = dict.fromkeys((*leader, *self.initial, *self._learned))
+        addresses = dict.fromkeys((*leader, *self.given, *self._learned))
         return tuple(sorted(addresses, key=self._slow.__contains__))
 
     def learn(self, session: Session) -> None:

@@ -42,7 +42,7 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
     deadline = time.monotonic() + (wait or 0)
     with Client(url) as client:
         health = first_health(client, timeout)
-        addresses = url.addresses or store_of(url).initial[:1]
+        addresses = url.addresses or store_of(url).given[:1]
         while True:
             reasons = _why_not_ready(health, addresses)
             if wait is not None and not reasons:

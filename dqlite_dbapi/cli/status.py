@@ -212,7 +212,7 @@ def first_health(client: Client, timeout: float, database: str | None = None) ->
     deadline = time.monotonic() + (0 if options.dir is None else options.connect_timeout)
     while True:
         health = client.health(timeout, database=database)
-        own = store_of(options).initial[:1]
+        own = store_of(options).given[:1]
         is_behind = any(each.is_behind for each in health.members if each.address in own)
         if (health.leader is not None and not is_behind) or time.monotonic() >= deadline:
             return health

@@ -105,7 +105,7 @@ class Changes:
         return self._assembly.first
 
     def add(self, entry: Entry) -> None:
-        """Add the next entry; MissingParts if its transaction began before `start`."""
+        """Add the next entry; MissingChunks if its transaction began before `start`."""
         self._assembly.note_term(entry.term)
         self._size += len(entry.content)
         if transaction := read_transaction(entry):

@@ -98,7 +98,7 @@ def test_a_lost_answer_leaves_the_rows_of_one_request_unknown(proxy, database):
 class FullMember:
     """Stands for a connection whose member refuses transactions of more than three rows."""
 
-    implied: frozenset[Kind] = frozenset()
+    begin_on: frozenset[Kind] = frozenset()
     needs_slow_path = False
     changes = 0
 
