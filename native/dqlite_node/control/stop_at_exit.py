@@ -128,8 +128,8 @@ class _ExitStop:
 
 
 # A second import must not replace the object, since that would stop the members.
-_channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
-_logs = vars(sys)["_dqlite_exit_stop"].logs
+_channels = vars(sys).setdefault("_dqlite_stop_at_exit", _ExitStop()).channels
+_logs = vars(sys)["_dqlite_stop_at_exit"].logs
 
 
 def stop_at_exit(connection: _socket.socket, message: channel.Message) -> None:
