@@ -19,7 +19,8 @@ Slow = Callable[[Any, int, Any], tuple[int, bytes]]
 
 _NULL_WORD = b"\0" * 8
 _PADDING = tuple(b"\0" * count for count in range(1, 9))
-_INTEGER, _FLOAT, _TEXT, _BLOB, _NULL, *_ = map(int, ValueType)
+_INTEGER, _FLOAT, _NULL = int(ValueType.INTEGER), int(ValueType.FLOAT), int(ValueType.NULL)
+_TEXT, _BLOB = int(ValueType.TEXT), int(ValueType.BLOB)
 
 
 def encode_params(
