@@ -17,7 +17,8 @@ Patterns = tuple[str, ...]
 # helpers that tests share. `*` also matches a slash.
 CHANGELOG = ("CHANGELOG.md", "docs/changelog.md", "docs/changes/*")
 README = ("README.md", "docs/reference/engine.md")  # distributions contain them
-MANUAL = (*README, "docs/*", "*.md")
+REFERENCE = ("docs/reference/engine.md", "docs/reference/*", "native/*.md")
+MANUAL = (*README, *REFERENCE, "docs/*", "*.md")
 SUITES = ("tests/suites/*",)
 BROWSER = ("tests/browser/*",)
 CONTAINERS = ("tests/containers/*", ".ci/docker.sh")
@@ -33,7 +34,7 @@ OUTAGES = ("tests/faults/outages/*", "tests/faults/test_outages.py")
 FAULTS = (*OUTAGES, "tests/faults/test_*", *MATRIX, *FUZZ)
 IMPORTED_TESTS = ("tests/node/*/test_*",)  # tests of other folders use their helpers
 RELEASES = ("tests/releases/test_*", *IMPORTED_TESTS)
-MEMBER_TESTS = ("tests/member/*", *IMPORTED_TESTS, *MATRIX, *FUZZ)
+MEMBER_TESTS = ("tests/member/*", *IMPORTED_TESTS, *MATRIX, *FUZZ, *REFERENCE)
 NODE_TESTS = (*IMPORTED_TESTS, "tests/node/test_*", *DAMAGE)
 OTHER_TESTS = (
     *SUITES,
@@ -136,7 +137,7 @@ def _short_steps(seed: int) -> list[Step]:
     def release_tests(name: str, paths: str, reads: Patterns, lanes: int, minutes: int) -> Step:
         args = f"{paths} -n {lanes} --dist worksteal --randomly-seed={seed}"
         limit = f"-p tests.support.sampling --stop-after={minutes}"
-        return _make("test-release", reads + MANUAL, f"{args} {limit}", name=f"test-release-{name}")
+        return _make("test-release", reads, f"{args} {limit}", name=f"test-release-{name}")
 
     oldest, *_, newest = _python_versions()
     outages = "tests/faults/test_outages.py"
@@ -146,11 +147,14 @@ def _short_steps(seed: int) -> list[Step]:
     return [
         _make("api", RELEASES + MANUAL),
         _make("demo"),
-        release_tests("node", "tests/node", NODE_TESTS, 3, 10),
+        release_tests("node", "tests/node", NODE_TESTS + MANUAL, 3, 10),
         release_tests("member", "tests/member", MEMBER_TESTS, 2, 8),
-        release_tests("other", "--ignore=tests/node --ignore=tests/member", OTHER_TESTS, 2, 8),
+        release_tests(
+            "other", "--ignore=tests/node --ignore=tests/member", OTHER_TESTS + MANUAL, 2, 8
+        ),
+        _make("test-release", MEMBER_TESTS, "tests/member/test_old_memory.py", name="valgrind"),
         _make("life", LIFE, f"--steps 600 --seed {seed}"),
-        _make("sanitize SANITIZER=thread", MEMBER_TESTS + SANITIZE + MANUAL, sample(6)),
+        _make("sanitize SANITIZER=thread", MEMBER_TESTS + SANITIZE, sample(6)),
         _make("matrix", MATRIX, f"--sample --seconds 20 --lanes 2 --seed {seed}"),
         _make(f"faults SEED={seed} RESTARTS=5", FAULTS, f"{faults} {sample(6)}"),
         _make("faults", OUTAGES, f"{outages} -n 2 {sample(4)}", name="outages"),
