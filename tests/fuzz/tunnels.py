@@ -72,7 +72,7 @@ class SecuredMember:
         with closing(TLSPeer(self._address, login_context())) as peer:
             peer.log_in("fuzz", self._password)
             parts = (stream[at : at + step] for at in range(0, len(stream), step))
-            records = bytearray().join(map(peer.tunnel.encrypt, parts))
+            records = bytearray().join(map(peer.tunnel.seal, parts))
             records[sum(stream) % len(records)] ^= damages
             with suppress(OSError):  # the member may have closed the connection
                 for at in range(0, len(records), 3 * step):

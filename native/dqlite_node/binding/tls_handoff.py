@@ -138,15 +138,15 @@ def _with_callbacks() -> tuple[Any, Any]:
         tunnel = ffi.from_handle(peer.owner).tunnel
         try:
             if step == lib.MEMBER_UNSEAL:
-                result = tunnel.decrypt(ffi.buffer(data, size))
+                result = tunnel.unseal(ffi.buffer(data, size))
                 peer.has_ended = tunnel.has_ended
-                if tunnel.encrypt():
+                if tunnel.seal():
                     return -1
             else:
                 if step == lib.MEMBER_CLOSE:
                     with suppress(ssl.SSLWantReadError):  # for the peer's `close_notify`
                         tunnel.tls.unwrap()
-                result = tunnel.encrypt(ffi.buffer(data, size))
+                result = tunnel.seal(ffi.buffer(data, size))
         except OSError:
             return -1
         ffi.memmove(out, result, count := min(len(result), limit))
@@ -205,8 +205,8 @@ def _passes_self_test(client: Tunnel, server: Tunnel) -> bool:
 
     return (
         bool(peer.ssl)
-        and convert(lib.MEMBER_UNSEAL, client.encrypt(plain)) == plain
-        and client.decrypt(convert(lib.MEMBER_SEAL, plain)) == plain
+        and convert(lib.MEMBER_UNSEAL, client.seal(plain)) == plain
+        and client.unseal(convert(lib.MEMBER_SEAL, plain)) == plain
     )
 
 

@@ -26,12 +26,12 @@ class BlockingConnection:
         if (tunnel := self._tunnel) is None:
             return plain or self._raw.recv(size)
         while not plain and not tunnel.has_ended and (chunk := self._raw.recv(size)):
-            plain = tunnel.decrypt(chunk)
+            plain = tunnel.unseal(chunk)
         return plain
 
     def sendall(self, plain: bytes) -> None:
         """Send all bytes."""
-        self._raw.sendall(self._tunnel.encrypt(plain) if self._tunnel else plain)
+        self._raw.sendall(self._tunnel.seal(plain) if self._tunnel else plain)
 
     def close(self) -> None:
         """Send `close_notify` if that needs no waiting, and close the socket."""
@@ -40,7 +40,7 @@ class BlockingConnection:
                 self._tunnel.tls.unwrap()
             with suppress(OSError):
                 self._raw.setblocking(False)
-                self._raw.send(self._tunnel.encrypt())
+                self._raw.send(self._tunnel.seal())
         with self._closing:
             self._raw.close()
 

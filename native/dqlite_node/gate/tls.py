@@ -256,13 +256,13 @@ def connected_pair(
     message = b"".join(next(flow) for flow in flows.values())  # only the client has one
     for side in pair[::-1] * _MAX_ROUNDS:
         if side not in flows:
-            side.decrypt(message)  # session tickets
+            side.unseal(message)  # session tickets
             return pair
         try:
             message = flows[side].send(message)
         except StopIteration:
             del flows[side]
-            message = side.encrypt()
+            message = side.seal()
     raise ValueError("a test handshake with itself did not finish")
 
 

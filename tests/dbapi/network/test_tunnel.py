@@ -80,7 +80,7 @@ def accept(peer, context):
         while came != b"":
             peer.sendall(flow.send(came))
             came = peer.recv(TLS_CHUNK)
-    assert tunnel.decrypt() or tunnel.decrypt(peer.recv(TLS_CHUNK))
+    assert tunnel.unseal() or tunnel.unseal(peer.recv(TLS_CHUNK))
     return tunnel
 
 
@@ -93,7 +93,7 @@ def test_records_may_be_cut_anywhere_and_buffers_have_any_size(seed, run, truste
     )
 
     def script(peer):
-        sealed = accept(peer, trusted.context).encrypt(plain)
+        sealed = accept(peer, trusted.context).seal(plain)
         while sealed:
             sealed = sealed[peer.send(sealed[: cuts.choice(sizes)]) :]
         peer.recv(1)
@@ -133,14 +133,14 @@ def test_a_large_request_is_not_copied(run, trusted):
 
 
 def damaged(tunnel):
-    sealed = tunnel.encrypt(b"answer")
+    sealed = tunnel.seal(b"answer")
     return sealed[:-1] + bytes([sealed[-1] ^ 1])
 
 
 def close_notify(tunnel):
     with suppress(ssl.SSLWantReadError):
         tunnel.tls.unwrap()
-    return tunnel.encrypt()
+    return tunnel.seal()
 
 
 @pytest.mark.parametrize("answer", [damaged, close_notify])
@@ -156,7 +156,7 @@ def test_the_end_of_tls_ends_a_connection_whose_socket_stays_open(answer, run, t
 
 def test_a_record_that_trickles_in_does_not_extend_the_timeout(run, trusted):
     def script(peer):
-        peer.sendall(accept(peer, trusted.context).encrypt() + b"\x17\x03\x03\x40\x00")
+        peer.sendall(accept(peer, trusted.context).seal() + b"\x17\x03\x03\x40\x00")
         peer.settimeout(0.02)
         while peer.send(b"\0"):
             with suppress(TimeoutError):
