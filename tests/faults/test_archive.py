@@ -6,6 +6,7 @@ and join, and the store fills up and fails.
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import shutil
@@ -129,7 +130,7 @@ def judge(path, acknowledged, lost_at) -> float:
         assert numbers == list(range(1, len(numbers) + 1)), f"writer {writer} has gaps"
     missing = [each for each in acknowledged if (each.writer, each.number) not in found]
     there = [each for each in acknowledged if (each.writer, each.number) in found]
-    first_missing = min((each.ended for each in missing), default=lost_at)
+    first_missing = min((each.ended for each in missing), default=math.inf)
     late = [each for each in there if each.begun > first_missing]
     assert not late, f"the archive has {late[:3]}, but lacks {sorted(missing)[:3]}"
     return max(lost_at - first_missing, 0.0)
