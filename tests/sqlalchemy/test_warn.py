@@ -9,6 +9,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy_dqlite import run_transaction
 
 LEVEL = {"isolation_level": "SERIALIZABLE"}
+NEEDS_JSONB = pytest.mark.skipif(not hasattr(sqlite, "JSONB"), reason="new in SQLAlchemy 2.1")
 
 
 @pytest.mark.parametrize("use", ["create", "query"])
@@ -40,7 +41,8 @@ def test_a_variant_for_sqlite_that_is_passed_over(db, use, names, count, caplog)
     [
         (sa.BigInteger(), sa.Integer(), 0),
         (sa.String(40), sa.Text(), 0),
-        (postgresql.JSONB(), sa.JSON(), 0),
+        (postgresql.JSON(), sa.JSON(), 0),
+        pytest.param(postgresql.JSONB(), sa.JSON(), 0, marks=NEEDS_JSONB),
         (sa.Numeric(20, 4), sa.Numeric(10, 4), 0),
         (sa.Numeric(30, 10), sa.String(), 1),
         (sa.String(), type("Own", (sa.String,), {"__module__": "app"})(), 1),
