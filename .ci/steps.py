@@ -157,7 +157,7 @@ def _short_steps(seed: int) -> list[Step]:
         _make("sanitize SANITIZER=thread", MEMBER_TESTS + SANITIZE, sample(6)),
         _make("matrix", MATRIX, f"--sample --seconds 20 --lanes 2 --seed {seed}"),
         _make(f"faults SEED={seed} RESTARTS=5", FAULTS, f"{faults} {sample(6)}"),
-        _make("faults", OUTAGES, f"{outages} -n 2 {sample(4)}", name="outages"),
+        _make("faults REPEATS=1", OUTAGES, f"{outages} -n 2 {sample(4)}", name="outages"),
         _make("damage", DAMAGE, f"--flips 2 --cuts 1 --seed {seed}"),
         _make("fuzz MINUTES=0.5", FUZZ),
         _make(FAULTY_BUILDS[seed % len(FAULTY_BUILDS)], MATRIX, name="faulty-build"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
@@ -17,5 +18,7 @@ from tests.faults.outages.trial import KILL
 @pytest.mark.parametrize("situation", SITUATIONS)
 def test_members_start_with_all_rows_and_equal_copies(request, situation, outage):
     command = ["-m", "tests.faults.outages", "--situation", situation, "--outage", outage]
+    if repeats := os.environ.get("REPEATS"):  # kills after each sort of file operation
+        command += ["--repeats", repeats]
     done = subprocess.run([sys.executable, *command], cwd=request.config.rootpath, check=False)
     assert done.returncode == 0
