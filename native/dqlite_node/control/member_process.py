@@ -10,7 +10,6 @@ import signal
 import socket
 import sys
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -21,15 +20,13 @@ from dqlite_node import channel
 from dqlite_node.channel import MemberInfo, Message
 from dqlite_node.control import socket_routes, stop_at_exit
 from dqlite_node.control.member_log import MemberLog
+from dqlite_node.control.process_state import FROZEN, GONE, is_in_state, wait_for_state
 from dqlite_node.control.server_workers import is_worker
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 
 if TYPE_CHECKING:
     from subprocess import Popen
 
-SIGNAL_TIMEOUT = 10.0  #: seconds for the kernel to freeze or end a process
-POLL_INTERVAL = 0.002  #: seconds
-_GONE, _FROZEN = frozenset("ZX"), frozenset("ZXTt")  #: states of threads in /proc
 _DESCRIPTOR_SIZE = 4
 
 _log = get_logger("dqlite_node")
@@ -106,7 +103,7 @@ class MemberProcess:
     @property
     def is_alive(self) -> bool:
         """Whether the process exists, and this program is attached; it may be paused."""
-        return not (self._has_ended.is_set() or (self.is_inherited and self._is_in_state(_GONE)))
+        return not (self._has_ended.is_set() or (self.is_inherited and is_in_state(self.pid, GONE)))
 
     @property
     def has_stopped(self) -> bool:
@@ -190,7 +187,7 @@ class MemberProcess:
     def pause(self) -> None:
         """Freeze the process; wait until the kernel has done so, since threads run on meanwhile."""
         if self.send_signal(signal.SIGSTOP):
-            self._wait_until(_FROZEN)
+            wait_for_state(self.pid, FROZEN)
 
     def release(self) -> None:
         """Leave without waiting. A shared member's channel stays, so that the exit can wait."""
@@ -323,7 +320,7 @@ class MemberProcess:
         if self._child and not self._has_left:
             self._is_reaped.wait()
         elif not self._has_left:
-            self._wait_until(_GONE)  # its port and its lock are free only then
+            wait_for_state(self.pid, GONE)  # its port and its lock are free only then
         stop_at_exit.forget(self._socket)
         self._socket.close()
         if self._member_log:
@@ -341,19 +338,3 @@ class MemberProcess:
             _log.warning("member %s has stopped, as on SIGTERM", self.name)
         elif not self.has_failed_disk:  # the supervisor logs that once
             _log.error("%s", self.end().message)
-
-    def _wait_until(self, states: frozenset[str]) -> None:
-        deadline = time.monotonic() + SIGNAL_TIMEOUT
-        while not self._is_in_state(states) and time.monotonic() < deadline:
-            time.sleep(POLL_INTERVAL)
-
-    def _is_in_state(self, states: frozenset[str]) -> bool:
-        """Whether each thread of the process is in one of these states; it may not be a child."""
-        folder, threads = f"/proc/{self.pid}/task", []
-        with suppress(OSError):
-            threads = os.listdir(folder)
-        for thread in threads:
-            with suppress(OSError), open(f"{folder}/{thread}/stat", "rb") as file:
-                if file.read().rpartition(b") ")[2][:1].decode() not in states:
-                    return False
-        return True

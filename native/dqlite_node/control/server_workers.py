@@ -8,8 +8,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import TIMEOUT_MAX
 
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_node import channel
 from dqlite_node.control.member_log import MemberLog
+from dqlite_node.control.process_state import GONE, wait_for_state
 from dqlite_node.control.stop_at_exit import TIMEOUT
 from dqlite_node.errors import NodeStopError
 
@@ -37,15 +39,19 @@ def stop_unused(directory: Path, handover_timeout: float) -> None:
     seconds = max(0.0, handover_timeout)
     message = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
     timeout = min(seconds + TIMEOUT, TIMEOUT_MAX)
+    pid, rest = Peer.of(connection).pid, b""
     with connection, ExitStack() as stack, suppress(ConnectionError):  # it has just ended
         connection.settimeout(timeout)
         try:
             connection.sendall(channel.encode(message), socket.MSG_NOSIGNAL)
             while connection.recv(1, socket.MSG_PEEK):  # eventlet does not wait in `recvmsg`
                 data, logs, *_ = socket.recv_fds(connection, channel.CHUNK, 1)
+                answers, rest = channel.decode(rest + data)
                 if logs:
-                    log = MemberLog(logs[0], str(directory), channel.decode(data)[0][0]["log"])
+                    log = MemberLog(logs[0], str(directory), answers[0]["log"])
                     stack.callback(log.forward, name, is_last=True)
+                if any(answer["event"] in ("stopped", "failed") for answer in answers):
+                    stack.callback(wait_for_state, pid, GONE)  # its port and lock are free then
         except TimeoutError as error:
             raise NodeStopError(
                 f"member {name} did not stop within {timeout:g} s",
