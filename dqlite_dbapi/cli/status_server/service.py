@@ -90,7 +90,7 @@ class StatusService:
     def _end(self, end: Callable[[int], object], form: Mapping[str, str]) -> HttpResponse:
         """Call `end` for the form's session. The token prevents cross-site request forgery."""
         session = form.get("session", "")
-        if not secrets.compare_digest(form.get("token", ""), self._token):
+        if not secrets.compare_digest(form.get("token", "").encode(), self._token.encode()):
             return HttpResponse(b"open the page again\n", status=HTTPStatus.FORBIDDEN)
         if not session.isdecimal():
             return HttpResponse(b"no such statement\n", status=HTTPStatus.BAD_REQUEST)

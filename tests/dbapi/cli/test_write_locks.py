@@ -7,6 +7,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest.mock import patch
+from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
 from urllib.request import urlopen
 
@@ -89,5 +90,8 @@ def test_the_page_shows_and_ends_it(url, lock):
         assert "secret" not in page + metrics
         assert "dqlite_connections_max " in metrics
         assert ask(site, "/terminate", "POST", **{"Content-Length": "0"})[0] == 403
+        with pytest.raises(HTTPError, match="403") as refused:
+            urlopen(f"http://{urlsplit(site).netloc}/terminate", urlencode({"token": "é"}).encode())
+        refused.value.close()
         form = {"token": re.search(r'name="token" value="(.*?)"', page)[1], "session": lock.session}
         urlopen(f"http://{urlsplit(site).netloc}/terminate", urlencode(form).encode()).close()
