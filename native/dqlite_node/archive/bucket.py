@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from itertools import islice
 from typing import Any
 
 from dqlite_dbapi.options import PEER_TIMEOUT
@@ -29,10 +30,16 @@ RETRIES = 2
 CONFLICT_PAUSES = (0.0, 0.1, 0.4, 1.6)  #: seconds before each attempt to store an object
 MAX_SHOWN = 300  #: characters of an error
 _LIST_BATCH = 1000
+_DELETE_BATCH = 1000  #: the most names that S3 takes in one request
 _METADATA = "169.254.169.254"  #: where a cloud's machine asks for the keys of its role
 _ANSWER = re.compile(r"<Code>(\w+)</Code>.*?<Message>(.*?)</Message>")
 _WANTS_CHECKSUM = re.compile("Content-MD5|x-amz-checksum|MissingContentMD5", re.IGNORECASE)
 _EXISTS = "412 Precondition Failed"
+_RATE_LIMITED = "429 Too Many Requests"
+_FORBIDDEN = re.compile("403 Forbidden|AccessDenied")
+_NO_BULK_DELETE = re.compile(
+    r"POST \S+\?delete.*(405 Method Not Allowed|501 Not Implemented|<Code>NotImplemented)"
+)
 #: By the scheme: how its variables begin, and the rest of those that name the server.
 _VARIABLES = {
     "s3": ("AWS_", ("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT")),
@@ -104,7 +111,7 @@ class Bucket:
         return self._put(name, content)
 
     def _put(self, name: str, content: bytes) -> bool:
-        from obstore.exceptions import AlreadyExistsError
+        from obstore.exceptions import AlreadyExistsError, GenericError
 
         # The client does not report how much it has sent, so a large object gets more time.
         seconds = self._timeout
@@ -112,6 +119,7 @@ class Bucket:
             seconds += 1 << (len(content) // MIN_RATE - 1).bit_length()
         if seconds not in self._writers:
             self._writers[seconds] = self._open(timeout=f"{seconds}s")
+
         for pause in CONFLICT_PAUSES:
             time.sleep(pause)
             with self._translating_errors():
@@ -121,6 +129,11 @@ class Bucket:
                     # Also raised for the status 409: "it exists" at Azure, but "try again" at S3.
                     if _EXISTS in str(error) or self._exists(name):
                         return False
+                except GenericError as error:
+                    # A store may limit the writes of one name before it tests the condition.
+                    if _RATE_LIMITED in str(error) and self._exists(name):
+                        return False
+                    raise
                 else:
                     return True
         raise ArchiveError(
@@ -168,11 +181,26 @@ class Bucket:
         return sorted(each for each in names if not is_hidden(each))
 
     def remove(self, names: Iterable[str]) -> None:
-        """See `Store`."""
+        """See `Store`. One request deletes up to 1,000 objects, in any order."""
+        remaining = iter(names)
         with self._translating_errors():
+            while batch := list(islice(remaining, _DELETE_BATCH)):
+                self._delete(batch)
+
+    def _delete(self, names: list[str]) -> None:
+        from obstore.exceptions import BaseError
+
+        try:
+            self._store.delete(names)
+        except FileNotFoundError:
+            # Google and Azure report a missing object, and the client then skips the rest.
             for name in names:
                 with suppress(FileNotFoundError):
                     self._store.delete(name)
+        except BaseError as error:
+            # S3 checks the right to delete even if there is nothing to delete.
+            if not _FORBIDDEN.search(str(error)) or any(map(self._exists, names)):
+                raise
 
     @contextmanager
     def _translating_errors(self) -> Iterator[None]:
@@ -185,7 +213,14 @@ class Bucket:
             text = " ".join(str(error).partition("Debug source")[0].split())
             answer = _ANSWER.search(text)
             reason = f"{answer[2]} ({answer[1]})" if answer else text[:MAX_SHOWN]
-            hint = None
-            if _METADATA in text:
-                hint = "the environment has no access keys, such as AWS_ACCESS_KEY_ID"
-            raise ArchiveError(f"the archive {self._location}: {reason}", hint=hint) from error
+            message = f"the archive {self._location}: {reason}"
+            raise ArchiveError(message, hint=_hint(text)) from error
+
+
+def _hint(error: str) -> str | None:
+    """Return the remedy for an error of the store's client, if one is known."""
+    if _METADATA in error:
+        return "the environment has no access keys, such as AWS_ACCESS_KEY_ID"
+    if _NO_BULK_DELETE.search(error):
+        return "if the store cannot delete objects in bulk, set AWS_DISABLE_BULK_DELETE=true"
+    return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import socket
 import threading
 import time
@@ -198,18 +199,42 @@ def test_a_store_that_has_stopped_answering(monkeypatch):
 
 
 class _Scripted(BaseHTTPRequestHandler):
-    """Has the `keys` of its server, lists them in that order, and refuses `conflicts` uploads."""
+    """Has the `keys` of its server, lists them in that order, and refuses `conflicts` uploads.
+
+    The server's `if_exists` and `if_missing` are the statuses of an upload under a name that
+    exists, and of the deletion of one that does not. `refusals` has an answer for a whole method.
+    """
+
+    def parse_request(self):
+        if not super().parse_request():
+            return False
+        self.content = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+        if refusal := self.server.refusals.get(self.command):
+            self._answer(*refusal)
+        return not refusal
 
     def do_PUT(self):
-        self.rfile.read(int(self.headers["Content-Length"]))
         if self.server.conflicts:
             self.server.conflicts -= 1
             self._answer(409, "<Error><Code>ConditionalRequestConflict</Code></Error>")
         elif self._key() in self.server.keys:
-            self._answer(412)
+            self._answer(self.server.if_exists)
         else:
             self.server.keys.append(self._key())
             self._answer(200)
+
+    def do_POST(self):
+        keys = re.findall("<Key>(.*?)</Key>", self.content)
+        self.server.keys = sorted(set(self.server.keys) - set(keys))
+        deleted = "".join(f"<Deleted><Key>{each}</Key></Deleted>" for each in keys)
+        self._answer(200, f"<DeleteResult>{deleted}</DeleteResult>")
+
+    def do_DELETE(self):
+        if self._key() in self.server.keys:
+            self.server.keys.remove(self._key())
+            self._answer(204)
+        else:
+            self._answer(self.server.if_missing)
 
     def do_HEAD(self):
         self._answer(200 if self._key() in self.server.keys else 404)
@@ -243,8 +268,11 @@ class _Scripted(BaseHTTPRequestHandler):
 @pytest.fixture
 def server(monkeypatch):
     monkeypatch.setattr(bucket_module, "CONFLICT_PAUSES", (0, 0, 0))
+    monkeypatch.setattr(bucket_module, "RETRIES", 0)
+    monkeypatch.setattr(ThreadingHTTPServer, "request_queue_size", 64)
     with ThreadingHTTPServer(("127.0.0.1", 0), _Scripted) as server:
         server.keys, server.requests, server.conflicts = [], [], 0
+        server.if_exists, server.if_missing, server.refusals = 412, 204, {}
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         _use_server(monkeypatch, server.server_port)
         yield server
@@ -260,6 +288,79 @@ def test_a_conflict_means_try_again_unless_the_object_is_there(server):
     with pytest.raises(ArchiveError, match="refuses a/2 with a conflict"):
         store.create("a/2", b"content")
     assert server.keys == ["books/a/1"]
+
+
+def test_a_store_may_limit_the_writes_of_a_name_before_it_tests_the_condition(server):
+    server.if_exists = 429
+    store = Bucket("s3://backups/books")
+    assert store.create("a/1", b"first")
+    assert not store.create("a/1", b"second")
+    assert server.keys == ["books/a/1"]
+
+
+def test_a_rate_limit_for_a_new_name_is_an_error(server):
+    server.refusals["PUT"] = (429,)
+    with pytest.raises(ArchiveError, match="429 Too Many Requests"):
+        Bucket("s3://backups/books").create("a/1", b"content")
+
+
+def test_a_store_that_overwrites_is_refused(server):
+    server.if_exists = 200
+    with pytest.raises(ArchiveError, match="overwrites existing objects"):
+        Bucket("s3://backups/books").create("a/1", b"content")
+
+
+@pytest.mark.oldest
+@pytest.mark.parametrize(("count", "requests"), [(0, 0), (1000, 1), (2001, 3)])
+def test_one_request_deletes_a_thousand_objects(server, count, requests):
+    names = [f"a/{number:04}" for number in range(count)]
+    server.keys = [f"books/{each}" for each in (*names, "b/1")]
+    Bucket("s3://backups/books").remove(iter(names))
+    assert server.keys == ["books/b/1"]
+    assert len(server.requests) == requests
+
+
+@pytest.mark.oldest
+@pytest.mark.parametrize(
+    "refusal", [(405,), (501,), (400, "<Error><Code>NotImplemented</Code></Error>")]
+)
+def test_a_store_without_bulk_deletes_works_with_the_variable_that_the_hint_names(
+    server, monkeypatch, refusal
+):
+    server.keys, server.refusals = ["books/a/1", "books/a/2"], {"POST": refusal}
+    with pytest.raises(ArchiveError) as caught:
+        Bucket("s3://backups/books").remove(["a/1", "a/2"])
+    monkeypatch.setenv(*caught.value.hint.split()[-1].split("="))
+    Bucket("s3://backups/books").remove(["a/1", "a/2"])
+    assert server.keys == []
+
+
+def test_a_missing_object_does_not_keep_the_others_from_being_deleted(server, monkeypatch):
+    monkeypatch.setenv("AWS_DISABLE_BULK_DELETE", "true")
+    names = [f"a/{number:02}" for number in range(60)]
+    server.keys, server.if_missing = [f"books/{each}" for each in names[1:]], 404
+    Bucket("s3://backups/books").remove(names)
+    assert server.keys == []
+
+
+_DENIED = "<Code>AccessDenied</Code><Message>Access Denied</Message>"
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        (403, f"<Error>{_DENIED}</Error>"),
+        (200, f"<DeleteResult><Error><Key>books/a/2</Key>{_DENIED}</Error></DeleteResult>"),
+    ],
+    ids=["request", "object"],
+)
+def test_only_an_object_that_exists_needs_the_right_to_delete(server, refusal):
+    """`assign-archive` first deletes an earlier assignment, and usually there is none."""
+    server.keys, server.refusals = ["books/a/1"], {"POST": refusal}
+    store = Bucket("s3://backups/books")
+    store.remove(["a/2"])
+    with pytest.raises(ArchiveError, match="AccessDenied"):
+        store.remove(["a/2", "a/1"])
 
 
 def test_markers_of_folders_and_hidden_files_are_not_listed(server):
