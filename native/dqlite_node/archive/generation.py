@@ -7,8 +7,9 @@ end of the log: `segments` raises it.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
-from functools import cached_property
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from dqlite_dbapi.wire.log import Kind
@@ -61,6 +62,7 @@ class Generation:
         self.intact: set[str] = set()
         self.near_end = 0  #: if known, an entry at which `tail` can start listing segments
         self._prefix = f"{number:06}/"
+        self._listed: dict[str, tuple[int, list[str]]] = {}  # by kind: from which entry, and names
 
     @classmethod
     def all(cls, contents: Objects, numbers: Iterable[int] | None = None) -> list[Generation]:
@@ -109,7 +111,21 @@ class Generation:
     def names(self, kind: str, first: int = 0) -> list[str]:
         """Return the names of the objects of a kind; `first`: from this entry on."""
         prefix = f"{self._prefix}{kind}/"
-        return self.contents.names(prefix, f"{prefix}{first - 1:016}" if first else "")
+        after = f"{prefix}{first - 1:016}" if first else ""
+        names = self._list_once(kind, first, lambda: self.contents.names(prefix, after))
+        return names[bisect_right(names, after) :]
+
+    def _segment_names(self, entry: int) -> list[str]:
+        """Return the names of the segments, from the one that contains an entry, or would."""
+        list_names = partial(self.contents.segment_names, self.number, entry)
+        names = self._list_once("log", entry, list_names)
+        return names[max(bisect_right(names, segment_name(self.number, entry)) - 1, 0) :]
+
+    def _list_once(self, kind: str, first: int, list_names: Callable[[], list[str]]) -> list[str]:
+        """Reuse a listing that begins early enough: a check asks again for each base."""
+        if kind not in self._listed or first < self._listed[kind][0]:
+            self._listed[kind] = first, list_names()
+        return self._listed[kind][1]
 
     def read_all(self, names: Iterable[str]) -> Iterator[bytes]:
         """Yield the contents of those objects that are intact."""
@@ -206,13 +222,28 @@ class Generation:
     @cached_property
     def bases(self) -> list[BaseBackup]:
         """The complete bases, in order."""
-        records = map(json.loads, self.read_all(self.names("base")))
-        return [BaseBackup(*(each[key] for key in BASE_KEYS)) for each in records]
+        return [*map(_decode_base, self.read_all(self.names("base")))]
+
+    def oldest_bases(self) -> Iterator[BaseBackup]:
+        """Like `bases`, but read each record only when it is needed."""
+        return map(_decode_base, filter(None, map(self.get_or_empty, self.names("base"))))
+
+    @cached_property
+    def newest_base(self) -> BaseBackup | None:
+        """The last of `bases`, without reading the others."""
+        return next(map(_decode_base, self._newest_first(self.names("base"))), None)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it is certain that neither a commit nor a base was stored in it."""
+        if self.start is None or self.tail.segment or self.newest_base:
+            return False
+        return self._last_stored < self.start.first and not self.damage
 
     def segments(self, after: int) -> Iterator[PackedSegment]:
         """Yield all segments after an entry; FileDamaged at one that is damaged or missing."""
         # Read these first: they are stored after the segments, and show how far those reached.
-        stored, base = self._last_stored, self.bases[-1] if self.bases else EMPTY
+        stored, base = self._last_stored, self.newest_base or EMPTY
         last, at = after, base.transaction_at
         following = after + 1  # the first entry of the next segment
         for segment in self._consecutive_segments(after):
@@ -224,7 +255,7 @@ class Generation:
 
     def _consecutive_segments(self, after: int) -> Iterator[PackedSegment]:
         last, following = after, after + 1
-        names = self.contents.segment_names(self.number, following)
+        names = self._segment_names(following)
         for name, content in zip(names, prefetch(self.get, names), strict=True):
             if index_of(name) > last + 1:
                 raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
@@ -246,13 +277,13 @@ class Generation:
     @cached_property
     def _last_stored(self) -> int:
         """The last archived entry according to the newest checksums; 0 without any."""
-        names = self.names("checksums", self.bases[-1].transaction if self.bases else 0)
+        names = self.names("checksums", (self.newest_base or EMPTY).transaction)
         return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
 
     @cached_property
     def tail(self) -> Tail:
         """Where its log ends."""
-        index = self.near_end or (self.bases[-1].index + 1 if self.bases else 1)
+        index = self.near_end or (self.newest_base or EMPTY).index + 1
         names = self.contents.segment_names(self.number, index)
         last = next(self._intact_segments(reversed(names)), None)
         if names and last is None:
@@ -275,7 +306,7 @@ class Generation:
         """Its newest timestamp, and the offset of the clock then."""
         segment = self.tail.segment
         ticks = [Tick(each.at, each.offset) for each in segment.transactions] if segment else []
-        ticks += [Tick(each.at) for each in self.bases[-1:]]
+        ticks += [Tick(self.newest_base.at)] if self.newest_base else []
         return max(ticks, default=Tick(), key=lambda each: each.at)
 
     @property
@@ -354,10 +385,11 @@ class Generation:
         oldest = self.contents.names(f"{self._prefix}log/", "", 1)
         if self.start.first == 1 and oldest in ([], [segment_name(self.number, 1)]):
             return [EMPTY, *self.bases]
-        usable = (at for at, each in enumerate(self.bases) if self._is_usable(each))
+        usable = (at for at, each in enumerate(self.bases) if self.is_usable(each))
         return self.bases[next(usable, len(self.bases)) :]
 
-    def _is_usable(self, base: BaseBackup) -> bool:
+    def is_usable(self, base: BaseBackup) -> bool:
+        """Whether a base's first chunks exist, and the segment that follows it."""
         names = self.contents.segment_names(self.number, base.index + 1, 1)
         if (names and index_of(names[0]) > base.index + 1) or (
             not names and base.at > base.transaction_at
@@ -377,5 +409,12 @@ class Generation:
         has_log = position.next == position.start.first or bool(
             self.contents.segment_names(self.number, position.next - 1, 1)
         )
-        is_in_base = bool(self.bases) and self.bases[-1].index + 1 >= position.next
-        return (has_log or is_in_base) and bool(self.usable_bases)
+        base = self.newest_base
+        if not has_log and (base is None or base.index + 1 < position.next):
+            return False
+        return (base is not None and self.is_usable(base)) or bool(self.usable_bases)
+
+
+def _decode_base(content: bytes) -> BaseBackup:
+    values = json.loads(content)
+    return BaseBackup(*(values[key] for key in BASE_KEYS))

@@ -15,7 +15,7 @@ docs/explanation/archive.md explains the design.
 | `N/checksums/ENTRY` | the checksum of each database at this entry, as the voters had it |
 | `N/data/INDEX-ATTEMPT/FILE-CHUNK` | a chunk of a database's file |
 | `N/base/INDEX` | which chunks there are, and from when on they can be used |
-| `branch-N/` | the same for another cluster, with `since` and `closed*`: see `branches.py` |
+| `branch-N/` | the same for another cluster, with `since`, `kept`, `closed*`: see `branches.py` |
 
 Earlier releases fail at an unknown value in `generation/N` or in a base, but never read the kinds
 that they do not know.
@@ -34,7 +34,7 @@ from os import PathLike
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
-from dqlite_node.archive.store import FolderStore, open_store
+from dqlite_node.archive.store import FolderStore, Store, open_store
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import Codec, Landmark, PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
@@ -195,12 +195,18 @@ class Objects:
         location: str,
         key_file: str | PathLike[str] | None = None,
         timeout: float | None = None,
+        wrap: Callable[[Store], Store] = lambda store: store,
     ) -> None:
-        """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`."""
+        """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`.
+
+        `wrap` returns what gets the requests to a store, also to that of a branch.
+        """
         self.location = location
         self.key_file, self._timeout = key_file, timeout
         self.codec = Codec(key_file)
-        self.store = open_store(location, timeout)
+        self._wrap = wrap
+        self._unwrapped = open_store(location, timeout)
+        self.store = wrap(self._unwrapped)
         self._branches: dict[str, Objects] = {}
 
     def location_of(self, branch: str) -> str:
@@ -210,7 +216,8 @@ class Objects:
     def branch(self, name: str) -> Objects:
         """Open one of its branches."""
         if name != MAIN and name not in self._branches:
-            self._branches[name] = Objects(self.location_of(name), self.key_file, self._timeout)
+            location = self.location_of(name)
+            self._branches[name] = Objects(location, self.key_file, self._timeout, self._wrap)
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
@@ -305,8 +312,8 @@ class Objects:
             self.store.remove([name])
             if not self._put_json(name, number):
                 raise ArchiveError(f"{name} in the archive {self.location} cannot be replaced")
-        if isinstance(self.store, FolderStore):
-            self.store.keep_user(name, like)
+        if isinstance(self._unwrapped, FolderStore):
+            self._unwrapped.keep_user(name, like)
 
     def begin(self, generation: int, start: Start) -> bool:
         """Begin a generation; False if somebody else has."""
