@@ -37,6 +37,7 @@ from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import pin
 from dqlite_node.process.attached_programs import PREPARE, Attachments
 from dqlite_node.process.directory_checks import check_restart, disk_problem, open_directory
+from dqlite_node.process.last_archive import note_archive
 from dqlite_node.process.member import HostedMember
 from dqlite_node.process.memory_budget import DISK_THREADS, statement_threads
 from dqlite_node.process.option_conflicts import read_options, with_inherited
@@ -150,6 +151,7 @@ def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
         _log.info("member %s has started: %s", facts.address, versions)
         if not hello["returns"]:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
+        note_archive(settings)
         account.chown_files()
         attachments.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
         while (command := dequeue(attachments.commands, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):

@@ -38,7 +38,7 @@ def shared_settings(settings: Settings) -> dict[str, str]:
     functions, _ = start_functions(tuple(settings.functions))
     numbers = {name: getattr(settings, name) for name in _NUMBERS}
     texts = {
-        "archive": _public_location(str(settings.archive or "")),
+        "archive": public_location(str(settings.archive or "")),
         "extensions": ", ".join(libdqlite.extension_names(settings.extensions)),
         "functions": ", ".join(libdqlite.function_names(functions)),
         SQLITE: libdqlite.sqlite_version(),
@@ -80,5 +80,6 @@ def without_credentials(text: str) -> str:
     return _URL.sub(lambda url: _CREDENTIALS.sub("", url[0]), text)
 
 
-def _public_location(location: str) -> str:
+def public_location(location: str) -> str:
+    """Return an archive's location without the user, password and query of a URL."""
     return _CREDENTIALS.sub("", location).rstrip("/") if "://" in location else location
