@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from dqlite_dbapi import Client, Options
+from dqlite_dbapi import Options
 from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.status_server.httpd import HttpServer
 from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
@@ -95,11 +95,12 @@ def serve_status(
     It has no authentication and no TLS. To open it to other machines, put a reverse proxy with both
     in front of it.
     """
+    from dqlite_dbapi.cli.status_server.client import StatusClient
     from dqlite_dbapi.cli.status_server.service import StatusService
 
     database = url.database if read else None
     with ExitStack() as stack:
-        client = stack.enter_context(Client(url))
+        client = stack.enter_context(StatusClient(url))
         status = StatusService(
             client,
             interval=interval,
