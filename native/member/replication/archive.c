@@ -18,7 +18,7 @@ unsigned long long member_led_term(void)
 	return atomic_load(&led_term);
 }
 
-void member_note_archive(unsigned long long index, unsigned ago_ms)
+void member_note_archive(unsigned long long index, long long ago_ms)
 {
 	atomic_store(&archived, index);
 	atomic_store(&all_at, now_ms() - ago_ms);

@@ -40,7 +40,7 @@ struct statement {
 	int schema; /* for which `pace` was measured; 0: it was not */
 	bool is_kept;
 	bool is_prepared; /* by a PREPARE request */
-	int uses;
+	int uses;         /* counted up to WORTH_MEASURING */
 };
 
 static atomic_int kept, grown; /* bytes of the whole member: in the caches without their growth, and that growth */
@@ -95,7 +95,7 @@ static sqlite3_stmt *reuse(struct connection *c, const char *sql, size_t length)
 		struct statement *s = *place;
 		if (s->is_kept && s->length == length && memcmp(sqlite3_sql(s->handle), sql, length) == 0) {
 			put_first(c, take(c, place));
-			s->uses++;
+			s->uses = MIN(s->uses + 1, WORTH_MEASURING);
 			return s->handle;
 		}
 	}

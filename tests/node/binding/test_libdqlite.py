@@ -6,7 +6,10 @@ import sys
 
 import pytest
 
-from dqlite_node import engine_version
+from dqlite_dbapi import Client
+from dqlite_node import LocalCluster, engine_version
+from tests.support.launchers import running_first
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -32,3 +35,17 @@ def test_the_version_has_three_numbers():
 def test_a_missing_binding_has_a_hint(tmp_path):
     command = [sys.executable, "-c", WITHOUT_BINDING, str(tmp_path / "member")]
     subprocess.run(command, check=True, cwd=tmp_path)
+
+
+def test_an_archive_may_be_behind_for_longer_than_32_bits_of_milliseconds(tmp_path):
+    seconds = 60 * 86400
+    launcher = running_first(f"""
+from dqlite_node.binding import libdqlite
+note = libdqlite.note_archive
+libdqlite.note_archive = lambda *_: note(0, {seconds})
+""")
+    with (
+        LocalCluster(1, archive=tmp_path, launcher=launcher) as cluster,
+        Client(cluster.addresses) as client,
+    ):
+        wait_until(lambda: (client.health(10).members[0].archive_age or 0) >= seconds)
