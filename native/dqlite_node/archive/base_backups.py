@@ -9,15 +9,19 @@ from __future__ import annotations
 import math
 import secrets
 import time
+from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import takewhile
 
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.generation import EMPTY, Generation
+from dqlite_node.archive.longest_stop import longest_stop
 from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position
+from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.base.database_file import sums_of
@@ -35,9 +39,8 @@ RETRY_TIMEOUT = 60.0  #: seconds for a failing store to recover, before a backup
 EXPIRY_INTERVAL, FIRST_EXPIRY_DELAY = 3600.0, 60.0  #: seconds
 MAX_AT_STOP = 1 << 26  #: bytes of databases up to which a stop completes another backup
 STOP_TIMEOUT = 5.0  #: seconds that a stop gives a larger one, or one that the next leader can store
-STALL_TIMEOUT = 15.0  #: seconds that a stop waits for the next chunk, or for a removal
-SEGMENT_COST = 1 << 15  #: bytes that could be read in the time that a segment takes
-MIN_COST = 1 << 24  #: bytes of segments below which a backup does not pay off
+SEGMENT_COST = 1 << 12  #: bytes that a segment counts in addition to its own: it takes a request
+MIN_COST = 1 << 27  #: bytes of segments below which a backup does not pay off
 DAY = 86400.0
 KEPT_TERMS = 8  #: records of a generation; readers need the last intact one
 _NONE = ("", 0)  #: in place of a `Position.key`
@@ -60,11 +63,13 @@ class BaseBackups:
         position: Callable[[], Position | None],
         is_untrusted: Callable[[], bool] = lambda: False,
         is_disputed: Callable[[], bool] = lambda: False,
+        has_successor: Callable[[], bool] = lambda: False,
     ) -> None:
         """`position` returns the writer's position; None while this member is not archiving.
 
         `is_untrusted`: whether the member's files may be wrong, and so must not become a base.
         `is_disputed`: the same, because copies differ and no majority agrees.
+        `has_successor`: whether another member leads, and so can do what a stop leaves undone.
         """
         self.generation = 0  #: the one that this member has begun
         self.trouble = ""
@@ -73,13 +78,13 @@ class BaseBackups:
         self._position = position
         self._is_untrusted = is_untrusted
         self._is_disputed = is_disputed
+        self._has_successor = has_successor
+        self._watch = StoreWatch()
         self._archive: Objects | None = None
-        self._known: tuple[tuple[str, int], list[BaseBackup]] = (_NONE, [])
-        self._stored_for = _NONE  # the generation of the last backup that this member has stored
+        self._known: tuple[tuple[str, int], BaseBackup | None] = (_NONE, None)  # the newest one
         self._was_disputed = False  # so the operator may have kept other rows than the archive has
         self._is_finishing = False
         self._deadline = math.inf  # for an optional backup during a stop (monotonic)
-        self._active_at = 0.0  # when the last chunk was stored, or the stop began (monotonic)
         self._has_cleaned = False
         self._next_clean = time.monotonic() + FIRST_EXPIRY_DELAY
         self._newest = (-1, 0.0)  # last timestamp, and when it was first seen (monotonic)
@@ -94,40 +99,47 @@ class BaseBackups:
         """Start the thread."""
         self._task.start(INTERVAL)
 
-    def finish(self, keep_alive: Callable[[], None]) -> None:
+    def finish(self, keep_alive: Callable[[], None]) -> bool:
         """Upload a generation's first backup, do the work that a short run has missed, and stop.
 
-        Waits as long as the backup makes progress, and calls `keep_alive` every second meanwhile.
+        Return False if the store has fallen silent; see `StoreWatch.wait`.
         """
         position = self._position()
         if position is None or (self.has_base(position) and not self._must_expire()):
-            return
-        self._is_finishing, self._active_at = True, time.monotonic()
-        self._deadline = self._active_at + STOP_TIMEOUT
+            return True
+
+        self._deadline = time.monotonic() + STOP_TIMEOUT
+        self._is_finishing = True
         self._task.finish()
-        while not self._task.join(INTERVAL) and time.monotonic() < self._active_at + STALL_TIMEOUT:
-            keep_alive()
-        if not self.has_base(position) and self._stored_for != position.key:
+        has_ended = self._watch.wait(self._task.join, keep_alive)
+        if not self.has_base(position):
             _log.warning(
                 "member %s stops before the archive has its first copy of the databases; until a"
                 " leader has stored one, the newest writes cannot be restored from it",
                 self._settings.address,
             )
+        return has_ended
 
     def await_base(self, keep_alive: Callable[[], None]) -> bool:
         """Like `finish`, wait for the first backup, but keep running; False if it is missing."""
-        self._active_at = time.monotonic()
-        while (pos := self._position()) and libdqlite.leads() and not self.has_base(pos):
-            if self.trouble or time.monotonic() > self._active_at + STALL_TIMEOUT:
-                return False
-            keep_alive()
-            time.sleep(INTERVAL)
-        return True
+
+        def is_done(seconds: float) -> bool:
+            position = self._position()
+            if position is None or not libdqlite.leads() or self.has_base(position):
+                return True
+            time.sleep(seconds)
+            return False
+
+        return self._watch.wait(is_done, keep_alive, gives_up=lambda: bool(self.trouble))
 
     def has_base(self, position: Position) -> bool:
         """Whether a generation can be restored: it begins with the log, or has a backup."""
-        generation, bases = self._known
-        return position.start.first == 1 or (generation == position.key and bool(bases))
+        return position.start.first == 1 or self.newest(position) is not None
+
+    def newest(self, position: Position) -> BaseBackup | None:
+        """Return the last backup that this member knows of a generation."""
+        generation, base = self._known
+        return base if generation == position.key else None
 
     def _must_expire(self) -> bool:
         """Whether a stopping member must expire old data: it has not yet, and has no successor."""
@@ -146,7 +158,7 @@ class BaseBackups:
         self._was_disputed |= self._is_disputed()  # also as a follower, which may lead at the end
         position = self._position()
         if position is None or not self._may_write():
-            self._known = (_NONE, [])  # another member may store some
+            self._known = (_NONE, None)  # another member may store some
         else:
             with suppress(Abandoned):
                 self._maintain(position)
@@ -160,14 +172,13 @@ class BaseBackups:
 
     def _maintain(self, position: Position) -> None:
         if self._archive is None:
-            own = self._settings
-            self._archive = Objects(str(own.archive), own.archive_key, own.peer_timeout)
+            self._archive = self._watch.open(self._settings)
         archive = self._archive.branch(position.branch)
         if self._known[0] != position.key:
-            self._known = (position.key, Generation(archive, position.generation).bases)
+            self._known = (position.key, Generation(archive, position.generation).newest_base)
         if self._is_due(position):
-            self._store(archive, position)
-            self._known, self._stored_for, self._was_disputed = (_NONE, []), position.key, False
+            self._known = (position.key, self._store(archive, position))
+            self._was_disputed = False
         if self._must_expire() if self._is_finishing else time.monotonic() > self._next_clean:
             self._next_clean = time.monotonic() + EXPIRY_INTERVAL
             remove_older(archive, self._kept_since(archive, position.generation) / 1e6)
@@ -180,37 +191,34 @@ class BaseBackups:
         been set ahead in it. The others do, or nothing that short runs have stored would ever
         expire.
         """
-        newest = Generation(archive, generation).last_tick
+        own = Generation(archive, generation)
+        own.near_end = libdqlite.commit_index()
+        newest = own.last_tick
         if newest.at != self._newest[0]:
             self._newest = (newest.at, time.monotonic())
         latest = newest.at + round((time.monotonic() - self._newest[1]) * 1e6)
         # Leaders of earlier releases have stamped whatever their clock showed.
         latest = min(latest, now() - (newest.offset or 0))
         oldest = latest - round(min(self._settings.archive_keep * DAY * 1e6, latest))
-        jumps = {jump for each in Generation.all(archive) for jump in each.jumps}
-        longest = 0
-        for jump in sorted(jumps, key=lambda each: each.at, reverse=True):
-            if jump.at > oldest - longest and not jump.is_measured:
-                longest = max(longest, jump.at - jump.before)
-        return oldest - longest
+        return oldest - longest_stop(Generation.all(archive), oldest, latest)
 
     def _is_due(self, position: Position) -> bool:
         """Whether a backup is missing, would speed up restores, or would let segments expire."""
-        record, bases = self._checkpointer.base.checkpoint, self._known[1]
+        record, newest = self._checkpointer.base.checkpoint, self.newest(position)
         if record.index + 1 < position.start.first or not record.index or self._may_be_wrong():
             return False
-        if self._was_disputed or (not bases and position.start.first != 1):
+        if self._was_disputed or not self.has_base(position):
             return True
         if self._is_finishing and not (self._is_small() and self._must_expire()):
             return False
-        last = bases[-1] if bases else BaseBackup("", 0, position.start.at, 0, 0, [], [], 0, 0)
+        last = newest or BaseBackup("", 0, position.start.at, 0, 0, [], [], 0, 0)
         segments = position.segments - last.segments
         cost = position.bytes - last.bytes + segments * SEGMENT_COST
         is_old = (record.at - last.at) / 1e6 > self._settings.archive_keep * DAY / 2
         is_costly = cost > max(MIN_COST, self._checkpointer.base.cached_size // 2)
         return record.index > last.index and (is_costly or (is_old and segments > 1))
 
-    def _store(self, archive: Objects, position: Position) -> None:
+    def _store(self, archive: Objects, position: Position) -> BaseBackup:
         with self._checkpointer.lock:
             record = self._checkpointer.base.checkpoint
         # Another member may have begun at the same entry, and have stored later pages.
@@ -228,14 +236,13 @@ class BaseBackups:
         except Exception:
             _remove(archive, prefix)  # the store may have failed for lack of space
             raise
-        archive.put_base(
-            position.generation,
-            BaseBackup(
-                folder, record.index, end.at, record.transaction, record.at, list(record.databases),
-                chunks, position.bytes, position.segments,
-            ),
+        base = BaseBackup(
+            folder, record.index, end.at, record.transaction, record.at, list(record.databases),
+            chunks, position.bytes, position.segments,
         )  # fmt: skip
+        archive.put_base(position.generation, base)
         _log.info("member %s has stored its databases in the archive", self._settings.address)
+        return base
 
     def _store_file(
         self, archive: Objects, pos: Position, record: CheckpointRecord, prefix: str, index: int
@@ -261,7 +268,7 @@ class BaseBackups:
                 raise ArchiveError(f"the database {record.databases[index]!r} has damaged pages")
             self._check(pos)
             archive.put(f"{prefix}{index}-{count:06}", chunk)
-            count, self._active_at = count + 1, time.monotonic()
+            count += 1
         return count
 
     def _check(self, position: Position) -> Position:
@@ -271,7 +278,7 @@ class BaseBackups:
         not for long, since the store may have no space because of this backup.
         """
         is_late = time.monotonic() > self._deadline
-        if is_late and not libdqlite.leads():
+        if is_late and self._has_successor():
             raise Abandoned
         if is_late and self.has_base(position) and not self._is_small():
             _log.warning(
@@ -294,19 +301,57 @@ def remove_older(archive: Objects, cutoff: float) -> None:
     until, generations, all_branches = cutoff * 1e6, Generation.all(archive), branches(archive)
     if not all(each.closed for each in all_branches):
         return  # the main line has the past of all sides, which may want to keep more of it
-    _remove_branches(archive, all_branches, until)
+    _remove_from_main_line(archive, generations, until)
+
+    # Without a branch that was kept, the main line would give the other side's rows for its times.
+    first = min(archive.generations(), default=0) if all_branches else 0
+    needless = [each for each in all_branches if each.kept <= first]
+    _remove_branches(archive, needless, until)
+
+
+def _remove_from_main_line(archive: Objects, generations: list[Generation], until: float) -> None:
     # The newest generation that reaches back so far makes the ones before it needless.
-    for kept in reversed(generations):
-        usable = [each for each in kept.usable_bases if each.at <= until]
-        if usable and kept.start and kept.start.at <= until and not kept.is_superseded:
-            for generation in generations[: generations.index(kept)]:
+    for index in reversed(range(_count_begun(generations, until))):
+        kept = generations[index]
+        if kept.start is None or kept.start.at > until:
+            continue
+        base = _last_base(kept, until)
+        if (base or _has_whole_log(kept)) and not kept.is_superseded:
+            for generation in generations[:index]:
                 _remove_generation(generation)
-            # A former owner that returns needs its record to get a branch.
-            older = kept.names("term")[:-KEPT_TERMS]
-            archive.store.remove([each for each in older if each not in kept.owners])
-            if usable[-1] is not EMPTY:
-                _remove_before(archive, kept.number, usable[-1])
+            _remove_terms(kept)
+            if base:
+                _remove_before(archive, kept.number, base)
             return
+
+
+def _count_begun(generations: list[Generation], until: float) -> int:
+    """Return how many generations begin by the timestamp `until`; read only a few of them."""
+
+    def start_of(generation: Generation) -> int:
+        return generation.start.at if generation.start else 0
+
+    if not generations or start_of(generations[0]) > until:
+        return 0
+    return bisect_right(generations, until, key=start_of)
+
+
+def _last_base(generation: Generation, until: float) -> BaseBackup | None:
+    """Return the newest base from which the timestamp `until` can be restored."""
+    older = list(takewhile(lambda each: each.at <= until, generation.oldest_bases()))
+    return next(filter(generation.is_usable, reversed(older)), None)
+
+
+def _has_whole_log(generation: Generation) -> bool:
+    """Whether a generation needs no base."""
+    start = generation.start
+    return start is not None and start.first == 1 and generation.is_usable(EMPTY)
+
+
+def _remove_terms(generation: Generation) -> None:
+    # A former owner that returns needs its record to get a branch.
+    older = generation.names("term")[:-KEPT_TERMS]
+    generation.contents.store.remove([each for each in older if each not in generation.owners])
 
 
 def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> None:
@@ -317,7 +362,8 @@ def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> No
             for generation in generations:
                 _remove_generation(generation)
             archive.store.remove([f"{name}/since"])  # first, or the branch would be open again
-            archive.store.remove([f"{name}/{each}" for each in ("closed", "closed-at", SECURED)])
+            rest = ("closed", "closed-at", "kept", SECURED)
+            archive.store.remove([f"{name}/{each}" for each in rest])
 
 
 def _remove_generation(generation: Generation) -> None:

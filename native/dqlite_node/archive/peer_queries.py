@@ -109,6 +109,14 @@ class Peers:
             raise ArchiveError(f"the members' checksums differ at entry {entry}")
         return entry, {name: int(each, 16) for name, each in agreed[0].items()}
 
+    def has_other_leader(self) -> bool:
+        """Whether this member runs, and takes another one for the leader."""
+        address = self._settings.address
+        with suppress(Error):
+            leader = "" if libdqlite.leads() else self._client().profile(address).leader
+            return bool(leader) and not same(leader, address)
+        return False
+
     def confirm_leadership(self) -> None:
         """Raise ArchiveError unless a majority of the voters takes this member for the leader.
 
