@@ -305,7 +305,7 @@ def remove_older(archive: Objects, cutoff: float) -> None:
 
     # Without a branch that was kept, the main line would give the other side's rows for its times.
     first = min(archive.generations(), default=0) if all_branches else 0
-    needless = [each for each in all_branches if each.kept <= first]
+    needless = [e for e in all_branches if e.closed < first or not archive.owner(e.closed + 1)]
     _remove_branches(archive, needless, until)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import chain, zip_longest
 from os import PathLike
 
 from dqlite_dbapi.util.escaping import get_logger, shell_words
@@ -14,10 +15,13 @@ from dqlite_node.archive.branches import (
     Branch,
     Forked,
     branches,
-    describe_closed,
     describe_fork,
+    describe_given_up,
+    kept_branches,
     split_location,
+    undecided,
 )
+from dqlite_node.archive.chosen_side import Part, main_line_parts, parts
 from dqlite_node.archive.database_builder import Builder, Period
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import MAIN, BaseBackup, Objects, Previous, segment_name
@@ -46,8 +50,8 @@ class Archive(Objects):
     ) -> None:
         """See `Objects`; `location` may also name a branch."""
         parent, branch = split_location(location)
-        self._is_main_only = branch == MAIN
-        super().__init__(parent if self._is_main_only else location, key_file, timeout)
+        self._parent, self._name = parent, branch
+        super().__init__(parent if branch == MAIN else location, key_file, timeout)
 
     def restore(self, until: int, builder: Builder) -> None:
         """Rebuild the databases as they were at `until`, in microseconds since 1970.
@@ -55,11 +59,29 @@ class Archive(Objects):
         If that is impossible, the error's hint names the nearest restore points. See also
         `Builder.set_target`.
         """
+        others, kept = self._forks()
+        remaining = self._parts(kept)
         later: list[Generation] = []
-        for generation in self._newest_first():
+        if until >= NEWEST:
+            self._check_not_closed()
+            later, remaining = _split_empty(remaining)
+            for each in later:
+                text = (
+                    "generation %d of the archive has no commit, so the one before it is restored"
+                )
+                _log.warning(text, each.number)
+
+        for generation, first, last in remaining:
             timestamp = builder.set_target(until, generation.timeline)
+            if timestamp > last:
+                raise self._given_up_error(later[::-1])
+            if timestamp < first:
+                continue
             if generation.begun_at <= timestamp:
-                self._check_fork(generation, timestamp)
+                if any(each.since < timestamp for each in undecided(others, kept)):
+                    raise self._forked(others)
+                if generation.contents is self:
+                    self._warn_of_branches(others, generation, timestamp)
                 _Target(generation, later[::-1], timestamp).restore(builder)
                 return
             later.append(generation)
@@ -68,13 +90,36 @@ class Archive(Objects):
             hint=_nearest(None, _first_of(later[::-1])),
         )
 
-    def _check_fork(self, generation: Generation, timestamp: int) -> None:
-        """Raise Forked if an open branch may differ at a timestamp; warn of a closed one."""
-        others = self._other_branches()
-        if any(not each.closed and each.since < timestamp for each in others):
-            raise self._forked(others)
+    def _forks(self) -> tuple[list[Branch], dict[int, Branch]]:
+        """Return all branches, and `kept_branches`; none if the location names a branch."""
+        others = [] if self._name else branches(self)
+        return others, kept_branches(self, others)
+
+    def _parts(self, kept: dict[int, Branch]) -> Iterator[Part]:
+        return main_line_parts(self) if self._name == MAIN else parts(self, kept)
+
+    def _check_not_closed(self) -> None:
+        """Raise ArchiveError for a closed branch: it does not get the newest commits."""
+        if self._name in ("", MAIN) or self.store.read("closed") is None:
+            return
+        hint = f"for the newest commits, restore {shell_words(self._parent)}"
+        if (last := Generation.newest(self)) and last.end:
+            end = shell_words(show_stamp(last.timeline, last.end))
+            hint += f"; for this branch's last commit, use --at {end}"
+        raise ArchiveError(f"the branch {self.location} was closed when its fork ended", hint=hint)
+
+    def _given_up_error(self, later: list[Generation]) -> ArchiveError:
+        main_line = shell_words(self.location_of(MAIN))
+        return ArchiveError(
+            f"the archive {self.location} was forked at that time, and the branch that was kept"
+            " does not reach back so far",
+            hint=f"{_nearest(None, _first_of(later))}; {main_line} has the side that was given up",
+        )
+
+    def _warn_of_branches(self, others: list[Branch], main: Generation, timestamp: int) -> None:
+        """Warn if a closed branch has other commits than a generation of the main line."""
         for each in others:
-            if each.since < timestamp and generation.number <= each.closed:
+            if each.since < timestamp and main.number <= each.closed:
                 last = Generation.newest(self.branch(each.name))
                 # A main line that was not chosen is in doubt until the assigned generation begins.
                 if last and (timestamp <= last.end or self.owner(each.closed + 1)):
@@ -83,48 +128,44 @@ class Archive(Objects):
                         last.writer(), last.contents.location,
                     )  # fmt: skip
 
-    def _other_branches(self) -> list[Branch]:
-        return [] if self._is_main_only else branches(self)
-
     def _forked(self, others: list[Branch]) -> Forked:
         hint = "to read one of these branches, name it in place of the archive"
         return Forked("\n".join(describe_fork(self, others)), hint=hint)
 
     def source(self) -> Source:
         """Return the archive's owner, and how far it has written."""
-        return source_of(self)
+        return source_of(self._newest_side())
 
-    def _newest_first(self) -> Iterator[Generation]:
-        return (each for each in reversed(Generation.all(self)) if not each.is_superseded)
+    def is_secured(self) -> bool:
+        """See `Objects`."""
+        side = self._newest_side()
+        return super().is_secured() or (side is not self and side.is_secured())
+
+    def _newest_side(self) -> Objects:
+        """Return the main line; or the kept branch, until its cluster has taken that over."""
+        for following, branch in self._forks()[1].items():
+            if following > max(self.generations(), default=0):
+                return self.branch(branch.name)
+        return self
 
     def periods(self, limit: int) -> list[Period]:
         """Return the restorable periods, with at least the `limit` newest landmarks; log damage."""
         periods: list[Period] = []
         damage: list[FileDamaged] = []
-        for generation in self._newest_first():
-            first = generation.first_at
-            if first is not None:
-                notable: list[Landmark] = []
-                for batch in generation.landmarks() if limit > 0 else ():
-                    # The generations before have what is older.
-                    notable += [each for each in batch if each.at >= generation.begun_at]
-                    if len(notable) >= limit:
-                        break
-                limit -= len(notable)
-                before = _predecessor(generation)
-                has_gap = before and _follows_gap(generation, before)
-                cause = _cause_of_gap(generation, before) if before and has_gap else ""
-                last = max(first, generation.end)
-                is_new = before is not None and _has_new_owner(generation, before)
-                timeline, writer = generation.timeline, generation.writer()
-                periods.insert(0, Period(first, last, notable, timeline, cause, is_new, writer))
-            damage += generation.damage.values()
+        others, kept = self._forks()
+        chosen = [each for each in self._parts(kept) if each.generation.begun_at <= each.last]
+        for part, before in zip_longest(chosen, (each.generation for each in chosen[1:])):
+            if period := _period(part, before, limit):
+                periods.insert(0, period)
+                limit -= len(period.landmarks)
+            damage += part.generation.damage.values()
+
         if damage and not periods:
             raise damage[0]
         for each in damage:
             _log.warning("%s", each.message)
-        others = self._other_branches()
-        for line in (*describe_closed(self, others), *describe_fork(self, others)):
+        fork = describe_fork(self, undecided(others, kept))
+        for line in (*describe_given_up(self, others, kept), *fork):
             _log.warning("%s", line)
         return periods
 
@@ -133,29 +174,56 @@ class Archive(Objects):
 
         ArchiveError for the first problem.
         """
-        if others := [each for each in self._other_branches() if not each.closed]:
+        others, kept = self._forks()
+        if undecided(others, kept):
             raise self._forked(others)
-        count, later = 0, list[Generation]()
-        for generation in self._newest_first():
-            count += self._check_live(generation, later[::-1])
+        count = 0
+        later, remaining = _split_empty(self._parts(kept))
+        for generation, _, _ in remaining:
+            count += _check_live(generation, later[::-1])
             later.append(generation)
         return count
 
-    def _check_live(self, generation: Generation, later: list[Generation]) -> int:
-        while True:
-            oldest = self._oldest(generation.number)
-            try:
-                _check(generation, later)
-            except ArchiveError:
-                if self._oldest(generation.number) == oldest:
-                    raise
-                # What is missing was removed meanwhile, since it had become too old.
-                generation = Generation(self, generation.number, generation.previous)
-            else:
-                return len(generation.intact)
 
-    def _oldest(self, generation: int) -> list[list[str]]:
-        return [self.names(f"{generation:06}/{kind}/", "", 1) for kind in ("base", "log")]
+def _split_empty(newest_first: Iterator[Part]) -> tuple[list[Generation], Iterator[Part]]:
+    """Return the newest generations that have no commit, and the other parts.
+
+    A leader that fails right after it has begun a generation leaves one. It still counts if its
+    start shows that the cluster had commits which the archive lacks.
+    """
+    empty: list[Part] = []
+    for part in newest_first:
+        if part.generation.is_empty:
+            empty.append(part)
+        elif any(_follows_gap(each.generation, part.generation) for each in empty):
+            return [], chain(empty, [part], newest_first)
+        else:
+            return [each.generation for each in empty], chain([part], newest_first)
+    return [], iter(empty)
+
+
+def _period(part: Part, before: Generation | None, limit: int) -> Period | None:
+    """Return what can be restored of a part, with at least the `limit` newest landmarks."""
+    generation = part.generation
+    if generation.first_at is None:
+        return None
+    first = max(generation.first_at, part.first)
+    last = int(min(max(first, generation.end), part.last))
+    if last < first:
+        return None
+
+    notable: list[Landmark] = []
+    begun_at = max(generation.begun_at, part.first)  # the parts before have what is older
+    for batch in generation.landmarks() if limit > 0 else ():
+        notable += [each for each in batch if begun_at <= each.at <= part.last]
+        if len(notable) >= limit:
+            break
+
+    cause = ""
+    if before is not None and _follows_gap(generation, before):
+        cause = _cause_of_gap(generation, before)
+    is_new = before is not None and _has_new_owner(generation, before)
+    return Period(first, last, notable, generation.timeline, cause, is_new, generation.writer())
 
 
 class _Target:
@@ -188,7 +256,7 @@ class _Target:
         """Warn if an explicit target time is later than all that the cluster has archived."""
         generation, following = self._generation, next(iter(self._later), None)
         end = max(generation.end, generation.first_at or 0, builder.reached.at)
-        previous = following.term.previous if following and following.term else Previous()
+        previous = _recorded_end(generation, following) if following else Previous()
         if max(end, previous.gap) < self._until < NEWEST and not previous.is_same_log:
             _log.warning(
                 "%s ends at %s, before the requested time %s; if the cluster committed anything in"
@@ -225,7 +293,7 @@ class _Target:
         if own.term and before and before.term and own.term.cluster.is_same(before.term.cluster):
             yield from [before] if self._until <= before.end else []
         for following in self._later[:1]:
-            if following.term and following.term.previous.is_same_log:
+            if _recorded_end(own, following).is_same_log:
                 yield from [following] if self._until <= following.end else []
 
     def _gap_error(self) -> ArchiveError | None:
@@ -236,7 +304,7 @@ class _Target:
         following = self._later[0]
         if (error := _lost_end(generation, following)) is not None:
             return error
-        complete = following.term.previous.gap if following.term else 0
+        complete = _recorded_end(generation, following).gap
         if _follows_gap(following, generation) and self._until > complete:
             location = generation.contents.location
             damage = _first_damage(generation) or _first_damage(following)
@@ -282,6 +350,26 @@ class _Target:
         if isinstance(error, Mismatch):
             hints.append("--no-verify restores this point in time anyway")
         return type(error)(error.message, hint="; ".join(filter(None, hints)))
+
+
+def _check_live(generation: Generation, later: list[Generation]) -> int:
+    """Check a generation that retention may shorten meanwhile; return the number of objects."""
+    while True:
+        oldest = _oldest(generation)
+        try:
+            _check(generation, later)
+        except ArchiveError:
+            if _oldest(generation) == oldest:
+                raise
+            # What is missing was removed meanwhile, since it had become too old.
+            generation = Generation(generation.contents, generation.number, generation.previous)
+        else:
+            return len(generation.intact)
+
+
+def _oldest(generation: Generation) -> list[list[str]]:
+    prefixes = (f"{generation.number:06}/{kind}/" for kind in ("base", "log"))
+    return [generation.contents.names(each, "", 1) for each in prefixes]
 
 
 def _check(generation: Generation, later: list[Generation]) -> None:
@@ -365,9 +453,15 @@ def _follows_gap(generation: Generation, before: Generation) -> bool:
     return generation.start is not None and generation.start.transaction_at > before.end
 
 
+def _recorded_end(generation: Generation, following: Generation) -> Previous:
+    """Return what the next generation records of one; nothing if that is in another branch."""
+    is_same_branch = following.contents is generation.contents
+    return following.term.previous if following.term and is_same_branch else Previous()
+
+
 def _lost_end(generation: Generation, following: Generation) -> FileDamaged | None:
     """Return the error if a generation no longer reaches as far as when the next one began."""
-    if not following.term or following.term.previous.end <= generation.end:
+    if _recorded_end(generation, following).end <= generation.end:
         return None
     tail, start = generation.tail.segment, generation.start
     name = segment_name(generation.number, tail.last + 1 if tail else start.first if start else 1)

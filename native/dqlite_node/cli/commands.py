@@ -305,7 +305,8 @@ def assign_archive(location: str, member_id: int, key: str | None) -> None:
     --at now` gives its data, and the previous owner stops archiving. Earlier points in time can be
     restored until they expire.
 
-    After a fork, `dqlite-py history` shows this command for each branch.
+    After a fork, `dqlite-py history` shows this command for each branch. Restores give the rows of
+    the chosen branch at once, even if its cluster is gone.
     """
     from dqlite_node.archive.branches import split_location
     from dqlite_node.archive.objects import Objects
