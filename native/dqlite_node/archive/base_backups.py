@@ -357,8 +357,10 @@ def _remove_terms(generation: Generation) -> None:
 def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> None:
     """Remove those that were written and closed before the timestamp `until`."""
     for name in (each.name for each in closed):
+        if archive.number(f"{name}/closed-at") >= until:
+            continue
         generations = Generation.all(archive.branch(name))
-        if max([archive.number(f"{name}/closed-at"), *(e.end for e in generations)]) < until:
+        if all(each.end < until for each in generations):
             for generation in generations:
                 _remove_generation(generation)
             archive.store.remove([f"{name}/since"])  # first, or the branch would be open again
