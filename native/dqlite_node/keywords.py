@@ -31,8 +31,8 @@ class SupervisorOptions:
         "SECONDS", minimum=0, default_text="no limit",
     )  # fmt: skip
     stop_timeout: float = option(
-        10.0, "Time limit for the member to stop; then it is killed, unless it is storing its"
-        " databases in the archive.", "SECONDS", minimum=0,
+        10.0, "Time limit for the member to stop; then it is killed, unless it is completing its"
+        " archive.", "SECONDS", minimum=0,
     )  # fmt: skip
     launcher: Sequence[str] = option(
         (), "Words of a command to put in front of the Python interpreter of the member's process,"
