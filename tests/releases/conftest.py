@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from tests.releases.builds import LAST, Release, interpreter, reason_to_skip
+from tests.support.ports import reserve_port
 
 
 @pytest.fixture(scope="session")
@@ -36,6 +37,13 @@ def outside_the_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     """Work in `tmp_path`: in the checkout, a release's `python -m` would import today's code."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTHONPATH", raising=False)
+
+
+@pytest.fixture
+def address() -> Iterator[str]:
+    """A free address for a member."""
+    with reserve_port() as reserved:
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ from tests.releases.builds import ARCHIVES, DIRECTORIES, PARTS, PROGRAMS, SUBFOL
 from tests.releases.marks import each_release
 from tests.support.directories import content_of, url_in
 from tests.support.pools import wait_until
-from tests.support.ports import reserve_port
 from tests.support.raw import RawClient
 from tests.support.receipts import Enrolled
 
@@ -66,12 +65,6 @@ def after(*scripts):
 
 def command(*words):
     return run(sys.executable, "-m", "dqlite_dbapi", *words)
-
-
-@pytest.fixture
-def address():
-    with reserve_port() as reserved:
-        yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.generation import EMPTY, Generation
 from dqlite_node.archive.longest_stop import longest_stop
-from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position
+from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position, index_of
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
@@ -317,8 +317,10 @@ def _remove_from_main_line(archive: Objects, generations: list[Generation], unti
             continue
         base = _last_base(kept, until)
         if (base or _has_whole_log(kept)) and not kept.is_superseded:
-            for generation in generations[:index]:
-                _remove_generation(generation)
+            # Of a generation that an earlier release has removed, the merged segments are left.
+            numbers = {*archive.generation_folders(), *(each.number for each in generations)}
+            for number in sorted(each for each in numbers if each < kept.number):
+                _remove_generation(Generation(archive, number))
             _remove_terms(kept)
             if base:
                 _remove_before(archive, kept.number, base)
@@ -377,10 +379,11 @@ def _remove_before(archive: Objects, generation: int, base: BaseBackup) -> None:
     """Remove what comes before a base."""
     for kind in ("base", "data"):
         _remove(archive, f"{generation:06}/{kind}/", f"{generation:06}/{kind}/{base.index:016}")
-    first = archive.segment_names(generation, base.index + 1, 1)
-    for kind in ("landmarks", "log"):
-        if first:
-            _remove(archive, f"{generation:06}/{kind}/", first[0].replace("/log/", f"/{kind}/"))
+    for kept in archive.segment_names(generation, base.index + 1, 1):
+        # The names of merged ones begin with their last entry, so the same bound fits them.
+        for kind in ("landmarks", "log", "merged-landmarks", "merged"):
+            prefix = f"{generation:06}/{kind}/"
+            _remove(archive, prefix, f"{prefix}{index_of(kept):016}")
     prefix = f"{generation:06}/checksums/"
     _remove(archive, prefix, f"{prefix}{base.transaction:016}")
     # The last clock jumps stay, since later ones may undo them.

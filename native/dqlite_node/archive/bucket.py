@@ -159,20 +159,24 @@ class Bucket:
 
     def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `Store`."""
-        names: set[str] = set()
+        return list(self.sizes(prefix, after, limit))
+
+    def sizes(self, prefix: str, after: str, limit: int | None) -> dict[str, int]:
+        """See `Store`."""
+        sizes: dict[str, int] = {}
         last, is_ordered = "", True
         with self._translating_errors():
             folder, offset = prefix.rstrip("/"), after or None
             for batch in self._store.list(folder, offset=offset, chunk_size=_LIST_BATCH):
-                for name in (each["path"] for each in batch):
+                for name, size in ((each["path"], each["size"]) for each in batch):
                     last, is_ordered = name, is_ordered and last <= name
                     # The marker of a folder is listed without its slash, like an object.
                     if name.startswith(prefix) and name > after and not is_hidden(name):
-                        names.add(name)
+                        sizes[name] = size
                 # Some stores, such as S3's directory buckets, list in any order.
-                if is_ordered and limit is not None and len(names) >= limit:
+                if is_ordered and limit is not None and len(sizes) >= limit:
                     break
-        return sorted(names)[:limit]
+        return dict(sorted(sizes.items())[:limit])
 
     def folders(self) -> list[str]:
         """See `Store`."""

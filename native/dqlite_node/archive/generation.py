@@ -22,7 +22,10 @@ from dqlite_node.archive.objects import (
     Start,
     Term,
     decode_segment,
+    from_entry,
     index_of,
+    is_merged,
+    last_of,
     prefetch,
     segment_name,
 )
@@ -32,6 +35,7 @@ from dqlite_node.data.log.packed_segment import Landmark, PackedSegment, WrongKe
 from dqlite_node.errors import FileDamaged
 
 WRITER = "writer"  #: segment metadata: host and directory, and their first timestamp
+WRITERS = "writers"  #: of a merged segment: each `WRITER`, after the first entry that it stored
 JUMPS = "jumps"  #: segment metadata: a second copy of the generation's latest clock jumps
 #: In place of a base, for a generation that has the log from its first entry on.
 EMPTY = BaseBackup("", 0, 0, 0, 0, [], [], 0, 0)
@@ -115,11 +119,10 @@ class Generation:
         names = self._list_once(kind, first, lambda: self.contents.names(prefix, after))
         return names[bisect_right(names, after) :]
 
-    def _segment_names(self, entry: int) -> list[str]:
+    def segment_names(self, entry: int = 0) -> list[str]:
         """Return the names of the segments, from the one that contains an entry, or would."""
-        list_names = partial(self.contents.segment_names, self.number, entry)
-        names = self._list_once("log", entry, list_names)
-        return names[max(bisect_right(names, segment_name(self.number, entry)) - 1, 0) :]
+        list_names = partial(self.contents.segment_names, self.number, entry, damaged=self.damage)
+        return from_entry(self._list_once("segments", entry, list_names), entry)
 
     def _list_once(self, kind: str, first: int, list_names: Callable[[], list[str]]) -> list[str]:
         """Reuse a listing that begins early enough: a check asks again for each base."""
@@ -135,11 +138,28 @@ class Generation:
         return filter(None, map(self.get_or_empty, reversed(names)))
 
     def _intact_segments(self, names: Iterable[str]) -> Iterator[PackedSegment]:
+        """Yield the intact ones. One that was merged since it was listed comes with the others."""
+        merged = range(0)  # the entries of the last merged segment
         for name in names:
+            if not is_merged(name) and index_of(name) in merged:
+                continue
             try:
-                yield decode_segment(name, self.get(name))
+                found, segment = self._read_or_replacement(name)
             except FileDamaged as error:
                 self._skip(name, error)
+                continue
+            if is_merged(found):
+                merged = range(segment.first, segment.last + 1)
+            yield segment
+
+    def _read_or_replacement(self, name: str) -> tuple[str, PackedSegment]:
+        try:
+            return name, decode_segment(name, self.get(name))
+        except FileDamaged:
+            merged = self.contents.merged_into(self.number, index_of(name))
+            if is_merged(name) or not merged:
+                raise
+        return merged, decode_segment(merged, self.get(merged))
 
     # --- whose it is, and where it begins ---------------------------------------------------------
 
@@ -176,7 +196,8 @@ class Generation:
         else:
             segment = self.tail.segment
         if segment is not None:
-            home, since = segment.meta.get(WRITER, ("", 0))
+            changes = segment.meta.get(WRITERS, [(0, segment.meta.get(WRITER, ("", 0)))])
+            home, since = [each for first, each in changes if first <= (entry or segment.last)][-1]
         else:  # only a base has it
             home, since = next((e.home for e in self.owners.values()), ""), self.begun_at
         if not home:
@@ -191,7 +212,7 @@ class Generation:
     def _guessed_start(self) -> Start | None:
         """Infer the start from the other objects. Assume a gap before it: it may be too late."""
         end, first = self.previous.end if self.previous else 0, 0
-        for segment in self._intact_segments(self.names("log")):
+        for segment in self._intact_segments(self.segment_names()):
             first = first or segment.first
             for each in segment.transactions:
                 if each.at > end:
@@ -254,17 +275,45 @@ class Generation:
             raise self._gap_error(following, f"the entries from {last + 1} on")
 
     def _consecutive_segments(self, after: int) -> Iterator[PackedSegment]:
+        """Yield each entry once, whichever segments have it, and whichever vanish meanwhile."""
+        last = 0  # the last entry that was yielded
+        failures: list[FileDamaged] = []  # since then
+        while True:
+            try:
+                for segment in self._listed_segments(max(after, last)):
+                    new = [each for each in segment.transactions if each.entry > last]
+                    if new:
+                        last, failures = segment.last, []
+                        yield segment._replace(transactions=new)
+                return
+            except FileDamaged as error:
+                # List again: a segment may have been merged, or the parts of a damaged one be left.
+                if any(each.message == error.message for each in failures):
+                    raise failures[0] from None
+                failures.append(error)
+                self._listed.pop("segments", None)
+
+    def _listed_segments(self, after: int) -> Iterator[PackedSegment]:
         last, following = after, after + 1
-        names = self._segment_names(following)
-        for name, content in zip(names, prefetch(self.get, names), strict=True):
+        names = self.segment_names(following)
+        contents = prefetch(self.get, names)
+        for name in names:
             if index_of(name) > last + 1:
                 raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
-            segment = decode_segment(name, content)
+            try:
+                segment = decode_segment(name, next(contents))
+            except FileDamaged as error:
+                if is_merged(name):
+                    self.damage[name] = error
+                raise
             last, following = max(last, segment.last), segment.last + 1
             yield segment
         yield from self._unlisted(following)
 
     def _gap_error(self, first: int, what: str) -> FileDamaged:
+        for name, error in self.damage.items():
+            if "/merged/" in name and index_of(name) <= first <= last_of(name):
+                return error
         return self.contents.missing(segment_name(self.number, first), f"therefore lacks {what}")
 
     def _unlisted(self, first: int) -> Iterator[PackedSegment]:
@@ -287,7 +336,7 @@ class Generation:
         names = self.contents.segment_names(self.number, index)
         last = next(self._intact_segments(reversed(names)), None)
         if names and last is None:
-            last = next(self._intact_segments(reversed(self.names("log"))), None)
+            last = next(self._intact_segments(reversed(self.segment_names())), None)
         is_damaged = bool(names) and (last is None or last.first < index_of(names[-1]))
         first = last.last + 1 if last else self.start.first if self.start else 1
         try:
@@ -316,14 +365,21 @@ class Generation:
 
     def landmarks(self) -> Iterator[list[Landmark]]:
         """Yield the landmarks of each segment that has some, the newest segment first."""
-        names = self.names("landmarks")[::-1]
+        names = [*self.names("landmarks"), *self.names("merged-landmarks")]
+        names.sort(key=lambda each: last_of(each) if is_merged(each) else index_of(each))
+        names.reverse()
+        seen: set[Landmark] = set()  # those that are being merged are there twice
+        covered = range(0)  # the entries of the last segment that was read in their place
         for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
-            if content:
-                rows = json.loads(content)
-                yield [Landmark(at, database, n, Kind(kind)) for at, database, n, kind in rows]
-            elif name in self.damage:
-                for segment in self._intact_segments([segment_name(self.number, index_of(name))]):
-                    yield Landmark.of(segment.transactions)
+            rows = json.loads(content or b"[]")
+            batch = [Landmark(at, database, n, Kind(kind)) for at, database, n, kind in rows]
+            if not content and index_of(name) not in covered:  # damaged, or merged meanwhile
+                own = self.contents.segment_names(self.number, index_of(name), 1)
+                for segment in self._intact_segments(own):
+                    batch = Landmark.of(segment.transactions)
+                    covered = range(segment.first, segment.last + 1)
+            yield [each for each in batch if each not in seen]
+            seen.update(batch)
 
     # --- its times --------------------------------------------------------------------------------
 
@@ -344,7 +400,7 @@ class Generation:
         is_whole = all(old in (jump.new, None) for jump, old in offsets)
         damaged = {index_of(name) for name in self.damage if "/clock/" in name}
         if not is_whole or damaged - {each.at for each in known}:
-            segments = self._intact_segments(self.names("log"))
+            segments = self._intact_segments(self.segment_names())
             transactions = (each for segment in segments for each in segment.transactions)
             before = Tick(self.start.transaction_at if self.start else 0)
             jumps = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
@@ -382,8 +438,8 @@ class Generation:
         """
         if self.start is None:
             return []
-        oldest = self.contents.names(f"{self._prefix}log/", "", 1)
-        if self.start.first == 1 and oldest in ([], [segment_name(self.number, 1)]):
+        oldest = self.contents.segment_names(self.number, 0, 1) if self.start.first == 1 else []
+        if self.start.first == 1 and [*map(index_of, oldest)] in ([], [1]):
             return [EMPTY, *self.bases]
         usable = (at for at, each in enumerate(self.bases) if self.is_usable(each))
         return self.bases[next(usable, len(self.bases)) :]

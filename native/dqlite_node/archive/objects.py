@@ -11,6 +11,8 @@ docs/explanation/archive.md explains the design.
 | `N/claim` | only 0.3.0 uses it |
 | `N/log/FIRST` | a packed segment from entry FIRST on; the next one begins where it ends |
 | `N/landmarks/FIRST` | the large changes in that segment |
+| `N/merged/LAST-FIRST` | a segment that replaces the small ones from entry FIRST to LAST |
+| `N/merged-landmarks/LAST-FIRST` | the large changes in that segment |
 | `N/clock/STAMP` | a clock jump before the transaction with this timestamp |
 | `N/checksums/ENTRY` | the checksum of each database at this entry, as the voters had it |
 | `N/data/INDEX-ATTEMPT/FILE-CHUNK` | a chunk of a database's file |
@@ -26,12 +28,12 @@ from __future__ import annotations
 import json
 import re
 import secrets
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import astuple, dataclass
 from os import PathLike
-from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
 from dqlite_node.archive.store import FolderStore, Store, open_store
@@ -50,7 +52,8 @@ BASE_KEYS = "folder index at transaction transaction_at databases pieces bytes p
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
-    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner|claim)",
+    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner|claim"
+    r"|merged(?:-landmarks)?/\d{16}-\d{16})",
     re.ASCII,
 )
 
@@ -252,31 +255,74 @@ class Objects:
                 return names[:limit]
             after = listed[-1]
 
+    def sizes(self, prefix: str, after: str, limit: int) -> dict[str, int]:
+        """Like `names`, with the bytes that each object takes."""
+        sizes: dict[str, int] = {}
+        while wanted := limit - len(sizes):
+            listed = self.store.sizes(prefix, after, wanted)
+            sizes |= {name: size for name, size in listed.items() if _NAME.fullmatch(name)}
+            if len(listed) < wanted:
+                break
+            after = max(listed)
+        return sizes
+
     def generations(self) -> list[int]:
         """Return the numbers of the generations, in order.
 
         `generation/N` is the oldest object, and so the first that a lifecycle rule deletes.
         """
         numbers = set(map(index_of, self.names("generation/")))
-        for each in filter(_GENERATION.fullmatch, self.store.folders()):
-            rest = (self.names(f"{each}/{kind}/", "", 1) for kind in ("log", "base", "checksums"))
-            if int(each) not in numbers and any(rest):
-                numbers.add(int(each))
+        for each in set(self.generation_folders()) - numbers:
+            if any(
+                self.names(f"{each:06}/{kind}/", "", 1) for kind in ("log", "base", "checksums")
+            ):
+                numbers.add(each)
         return sorted(numbers)
 
-    def segment_names(self, generation: int, index: int, limit: int | None = None) -> list[str]:
+    def generation_folders(self) -> list[int]:
+        """Return the numbers of the generations of which any object exists."""
+        return [*map(int, filter(_GENERATION.fullmatch, self.store.folders()))]
+
+    def segment_names(
+        self, generation: int, index: int, limit: int | None = None, damaged: Container[str] = ()
+    ) -> list[str]:
         """Return the segment names, from the one that contains entry `index`, or would.
 
+        A merged segment stands for those that it replaces, unless it is among the `damaged`.
         `limit`: the maximum number of names.
         """
+        # In this order: a segment that is gone by now has been merged before.
+        unmerged = self._unmerged_names(generation, index, limit)
+        earliest = index_of(unmerged[0]) if unmerged and index_of(unmerged[0]) <= index else 0
+        merged = [each for each in self.merged_names(generation, earliest) if each not in damaged]
+
+        names, merged_until = [], 0
+        for name in sorted([*merged, *unmerged], key=index_of):  # a merged one first, if equal
+            if is_merged(name) and last_of(name) > merged_until:
+                names.append(name)
+                merged_until = last_of(name)
+            elif not is_merged(name) and index_of(name) > merged_until:
+                names.append(name)
+        return from_entry(names, index)[:limit]
+
+    def _unmerged_names(self, generation: int, index: int, limit: int | None) -> list[str]:
         prefix, back = f"{generation:06}/log/", SEARCH_WINDOW
         while True:
             count = None if limit is None else back + limit
             names = self.names(prefix, segment_name(generation, max(index - back, 0)), count)
-            earlier = sum(index_of(name) <= index for name in names)
-            if earlier or back >= index:
-                return names[max(earlier - 1, 0) :][:limit]
+            if back >= index or (names and index_of(names[0]) <= index):
+                return from_entry(names, index)[:limit]
             back *= SEARCH_GROWTH
+
+    def merged_names(self, generation: int, index: int = 0, limit: int | None = None) -> list[str]:
+        """Return the names of the merged segments that have entry `index` or a later one."""
+        prefix = f"{generation:06}/merged/"
+        return self.names(prefix, f"{prefix}{index:016}", limit)
+
+    def merged_into(self, generation: int, index: int) -> str:
+        """Return the name of a merged segment that has entry `index`; "" if there is none."""
+        names = self.merged_names(generation, index)
+        return next((each for each in names if index_of(each) <= index), "")
 
     def is_begun(self, generation: int) -> bool:
         """Whether a generation exists, even if the store does not list it yet."""
@@ -333,13 +379,13 @@ class Objects:
     def put_jumps(self, generation: int, jumps: Iterable[Jump]) -> None:
         """Store clock jumps, before the segment in which they are."""
         for each in jumps:
-            self._put_json(f"{generation:06}/clock/{each.at:020}", each)
+            self._put_json(clock_name(generation, each.at), each)
 
-    def put_landmarks(self, generation: int, first: int, landmarks: Iterable[Landmark]) -> None:
-        """Store the landmarks of the segment that begins with entry `first`."""
+    def put_landmarks(self, segment: str, landmarks: Iterable[Landmark]) -> None:
+        """Store the landmarks of the segment with this name."""
         rows = [(*each[:3], int(each.kind)) for each in landmarks]
         if rows:
-            self._put_json(f"{generation:06}/landmarks/{first:016}", rows)
+            self._put_json(landmarks_name(segment), rows)
 
     def put_checksums(self, generation: int, checksums: Checksums) -> None:
         """Store the checksums at an entry, after all transactions up to it."""
@@ -354,21 +400,52 @@ def segment_name(generation: int, first: int) -> str:
     return f"{generation:06}/log/{first:016}"
 
 
+def merged_name(generation: int, first: int, last: int) -> str:
+    """Return the name of a merged segment. It sorts by `last`, so one listing finds an entry."""
+    return f"{generation:06}/merged/{last:016}-{first:016}"
+
+
+def is_merged(name: str) -> bool:
+    """Whether a name is that of a merged segment, or of its landmarks."""
+    return "/merged" in name
+
+
+def landmarks_name(segment: str) -> str:
+    """Return the name of the landmarks of the segment with this name."""
+    return segment.replace("/log/", "/landmarks/").replace("/merged/", "/merged-landmarks/")
+
+
+def clock_name(generation: int, at: int) -> str:
+    """Return the name of the clock jump before the transaction with the timestamp `at`."""
+    return f"{generation:06}/clock/{at:020}"
+
+
 def owner_name(generation: int) -> str:
     """Return the name of the object that assigns a generation to a cluster."""
     return f"{generation:06}/owner"
 
 
 def index_of(name: str) -> int:
-    """Return the number at the end of a name."""
-    return int(PurePosixPath(name).name)
+    """Return the number at the end of a name; for any segment, that is its first entry."""
+    return int(name.rpartition("/")[2].rpartition("-")[2])
+
+
+def last_of(name: str) -> int:
+    """Return the last entry of the merged segment with this name."""
+    return int(name.rpartition("/")[2].partition("-")[0])
+
+
+def from_entry(names: list[str], index: int) -> list[str]:
+    """Return segment names from the one that contains entry `index`, or would."""
+    return names[max(bisect_right(names, index, key=index_of) - 1, 0) :]
 
 
 def decode_segment(name: str, content: bytes) -> PackedSegment:
     """Read the content of a segment; FileDamaged if it belongs under another name."""
     segment = PackedSegment.decode(content)
-    if segment.first != index_of(name):
-        raise FileDamaged(f"{name} is damaged: it has the entries from {segment.first} on")
+    if segment.first != index_of(name) or (is_merged(name) and segment.last != last_of(name)):
+        entries = f"{segment.first} to {segment.last}"
+        raise FileDamaged(f"{name} is damaged: it has the entries from {entries}")
     return segment
 
 

@@ -24,7 +24,7 @@ from dqlite_node.archive.branches import (
 from dqlite_node.archive.chosen_side import Part, main_line_parts, parts
 from dqlite_node.archive.database_builder import Builder, Period
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import MAIN, BaseBackup, Objects, Previous, segment_name
+from dqlite_node.archive.objects import MAIN, BaseBackup, Objects, Previous, index_of, segment_name
 from dqlite_node.archive.owner import source_of
 from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
@@ -367,9 +367,11 @@ def _check_live(generation: Generation, later: list[Generation]) -> int:
             return len(generation.intact)
 
 
-def _oldest(generation: Generation) -> list[list[str]]:
-    prefixes = (f"{generation.number:06}/{kind}/" for kind in ("base", "log"))
-    return [generation.contents.names(each, "", 1) for each in prefixes]
+def _oldest(generation: Generation) -> tuple[list[str], list[int]]:
+    """Return the first base and the first entry. Retention changes them, but merging does not."""
+    archive, number = generation.contents, generation.number
+    segments = archive.segment_names(number, 0, 1)
+    return archive.names(f"{number:06}/base/", "", 1), [*map(index_of, segments)]
 
 
 def _check(generation: Generation, later: list[Generation]) -> None:
@@ -394,7 +396,7 @@ def _check(generation: Generation, later: list[Generation]) -> None:
                 raise target.refusal(error) from None
     for base in (each for each in generation.bases[:1] if each not in bases):
         raise _missing_error(generation, base)
-    kinds = ("term", "log", "landmarks", "checksums")
+    kinds = ("term", "log", "landmarks", "merged", "merged-landmarks", "checksums")
     rest = (each for kind in kinds for each in generation.names(kind))
     for _ in generation.read_all([each for each in rest if each not in generation.intact]):
         pass

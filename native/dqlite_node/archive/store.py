@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import errno
+import heapq
 import os
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -36,6 +37,9 @@ class Store(Protocol):
         `after`: only those behind this name. `limit`: the maximum count. Hidden files and the
         markers of folders, which other programs leave behind, do not count.
         """
+
+    def sizes(self, prefix: str, after: str, limit: int) -> dict[str, int]:
+        """Like `names`, with the bytes that each object takes."""
 
     def folders(self) -> list[str]:
         """Return the top-level folders in order, except hidden ones."""
@@ -95,14 +99,32 @@ class FolderStore:
     def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `Store`."""
         self._check()
-        names = []
+        names = self._walk(prefix, after)
         try:
-            for folder, _, files in os.walk(self._folder / prefix, onerror=_expect_missing):
-                parent = Path(folder).relative_to(self._folder).as_posix()
-                names += [f"{parent}/{name}" for name in files]
+            return sorted(names) if limit is None else heapq.nsmallest(limit, names)
         except OSError as error:
             raise self._failure(error) from error
-        return sorted(name for name in names if name > after and not is_hidden(name))[:limit]
+
+    def _walk(self, prefix: str, after: str) -> Iterator[str]:
+        """Yield names in any order, since a folder may have too many to hold or to sort."""
+        with suppress(FileNotFoundError), os.scandir(self._folder / prefix) as entries:
+            for entry in entries:
+                name = prefix + entry.name
+                if entry.is_dir():
+                    yield from () if entry.is_symlink() else self._walk(f"{name}/", after)
+                elif name > after and not is_hidden(name):
+                    yield name
+
+    def sizes(self, prefix: str, after: str, limit: int) -> dict[str, int]:
+        """See `Store`."""
+        sizes = dict.fromkeys(self.names(prefix, after, limit), 0)
+        try:
+            for name in sizes:
+                with suppress(FileNotFoundError):  # it was deleted meanwhile
+                    sizes[name] = (self._folder / name).stat().st_size
+        except OSError as error:
+            raise self._failure(error) from error
+        return sizes
 
     def folders(self) -> list[str]:
         """See `Store`."""
@@ -149,12 +171,6 @@ class FolderStore:
         if error.errno in (errno.EPERM, errno.ENOTSUP):
             hint = "the folder's file system must support hard links, as local ones and NFS do"
         return ArchiveError(f"the archive {self._folder}: {error.strerror}", hint=hint)
-
-
-def _expect_missing(error: OSError) -> None:
-    """Raise what `os.walk` would ignore, unless a folder has had no content yet."""
-    if not isinstance(error, FileNotFoundError):
-        raise error
 
 
 def check_location(location: str) -> None:

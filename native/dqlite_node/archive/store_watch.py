@@ -77,6 +77,9 @@ class _WatchedStore:
     def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         return self._watch.note(self._store.names(prefix, after, limit))
 
+    def sizes(self, prefix: str, after: str, limit: int) -> dict[str, int]:
+        return self._watch.note(self._store.sizes(prefix, after, limit))
+
     def folders(self) -> list[str]:
         return self._watch.note(self._store.folders())
 

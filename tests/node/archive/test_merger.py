@@ -1,0 +1,553 @@
+"""Merging of small segments, request by request. Logs are made up."""
+
+from __future__ import annotations
+
+import logging
+import random
+from contextlib import closing
+from itertools import count
+
+import pytest
+
+from dqlite_dbapi.wire.log import PAGE, Elapsed, Transaction
+from dqlite_node.archive import merger as merger_module
+from dqlite_node.archive import writer as writer_module
+from dqlite_node.archive.base_backups import remove_older
+from dqlite_node.archive.database_builder import Builder
+from dqlite_node.archive.generation import JUMPS, WRITER, Generation
+from dqlite_node.archive.merger import GenerationMerger, Merger
+from dqlite_node.archive.objects import Position, Start, index_of, last_of, segment_name
+from dqlite_node.archive.reader import Archive
+from dqlite_node.archive.restore_points import Stamp
+from dqlite_node.archive.store_watch import StoreWatch
+from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Tick, jumps_in
+from dqlite_node.data.log.packed_segment import PackedSegment
+from dqlite_node.errors import ArchiveError, FileDamaged
+from tests.node.archive.made_up import FIRST_STAMP, Pages, check, restored, store_base
+from tests.node.archive.test_damage import refusals, write
+from tests.node.archive.test_owner import for_release
+from tests.support.allocations import allocates_less_than
+from tests.support.killed import Killed
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.slow
+
+KEPT, GROUP = 2, 4
+HOUR = 3600 * 10**6
+in_both_stores = pytest.mark.parametrize(
+    "archive", ["folder", for_release("bucket")], indirect=True
+)
+
+
+@pytest.fixture(autouse=True)
+def early(monkeypatch):
+    monkeypatch.setattr(merger_module, "KEPT_SEGMENTS", KEPT)
+    monkeypatch.setattr(merger_module, "MAX_SEGMENTS", GROUP)
+    monkeypatch.setattr(merger_module, "TRUSTED_FOR", 0)
+    monkeypatch.setattr("os.fsync", lambda _file: None)
+
+
+@pytest.fixture
+def archive(request, tmp_path):
+    """An empty, encrypted archive."""
+    (tmp_path / "key").write_text("0f" * 32)
+    return Archive(
+        str(request.getfixturevalue(getattr(request, "param", "folder"))), tmp_path / "key"
+    )
+
+
+@pytest.fixture
+def new_writer(make_writer, archive, monkeypatch):
+    monkeypatch.setattr(writer_module, "MAX_LARGE", 100 * PAGE)  # one segment for each step
+
+    def new_writer():
+        writer = make_writer()
+        writer._archive = reopened(archive)
+        return writer
+
+    return new_writer
+
+
+@pytest.fixture
+def writer(log, new_writer):
+    """It has stored two groups of segments and those that stay, with landmarks and checksums."""
+    writer = new_writer()
+    write(log, writer, 2 * GROUP + KEPT)
+    return writer
+
+
+def reopened(archive):
+    return Archive(archive.location, archive.key_file)
+
+
+def merge(archive):
+    merger = GenerationMerger(reopened(archive), 1)
+    while merger.merge_next():
+        pass
+
+
+def objects(archive, kind=""):
+    return archive.store.names(f"000001/{kind}/" if kind else "000001/")
+
+
+def contents(archive):
+    return {name: archive.store.read(name) for name in objects(archive)}
+
+
+def reset(archive, wanted):
+    """Make the generation consist of these objects."""
+    present = objects(archive)
+    archive.store.remove([each for each in present if each not in wanted])
+    for name in wanted.keys() - present:
+        archive.store.create(name, wanted[name])
+
+
+def landmarks(archive):
+    return sorted(each for period in archive.periods(1000) for each in period.landmarks)
+
+
+def before_requests(archive, monkeypatch, act):
+    """Call `act` before each request to the store, and before each object of a removal."""
+
+    def preceded(request):
+        def call(*arguments):
+            act()
+            return request(*arguments)
+
+        return call
+
+    store = archive.store
+    for name in ("create", "read", "names", "sizes"):
+        monkeypatch.setattr(store, name, preceded(getattr(store, name)))
+    remove = preceded(store.remove)
+    monkeypatch.setattr(store, "remove", lambda names: [remove([each]) for each in names])
+
+
+def at_request(number, archive, monkeypatch, act):
+    """Call `act` before one request; return a list that is empty until then."""
+    numbers, acted = count(1), []
+
+    def act_once():
+        if next(numbers) == number:
+            acted.append(number)
+            act()
+
+    before_requests(archive, monkeypatch, act_once)
+    return acted
+
+
+def kill():
+    raise Killed
+
+
+def damage(archive, name):
+    content = archive.store.read(name)
+    archive.store.remove([name])
+    archive.store.create(name, content[:-1])
+
+
+@in_both_stores
+def test_each_commit_is_restored_and_verified_from_fewer_objects(archive, log, writer):
+    notable = landmarks(archive)
+    merge(archive)
+    kinds = ("log", "landmarks", "checksums", "merged", "merged-landmarks")
+    assert [len(objects(archive, each)) for each in kinds] == [KEPT, KEPT, KEPT + 2, 2, 2]
+    assert landmarks(archive) == notable
+    assert archive.check() == len(objects(archive)) + 1
+    check(archive, log)
+    for stamp in filter(log.states.get, log.states):
+        with closing(Builder(lambda _: Pages(), print)) as copy:
+            archive.restore(Stamp(stamp), copy)
+        assert copy.compared >= copy.reached.entry
+        assert not copy.unverified
+
+
+@in_both_stores
+def test_a_kill_between_any_two_requests(archive, log, writer, monkeypatch):
+    """The next leader completes the work."""
+    before, notable = contents(archive), landmarks(archive)
+    merge(archive)
+    after = objects(archive)
+    for number in count(1):
+        reset(archive, before)
+        killed = reopened(archive)
+        at_request(number, killed, monkeypatch, kill)
+        try:
+            GenerationMerger(killed, 1).merge_next()
+            break
+        except Killed:
+            pass
+        for stamp in (log.chance.choice([*log.states]), log.stamp):
+            assert restored(archive, stamp) == log.states[stamp]
+        assert landmarks(archive) == notable
+        assert archive.check()
+        merge(archive)
+        assert objects(archive) == after
+    assert number > 4 * GROUP
+
+
+@in_both_stores
+@pytest.mark.parametrize("reader", ["restore", "check", "history"])
+def test_merging_between_any_two_requests_of_a_reader(
+    archive, log, writer, monkeypatch, caplog, reader
+):
+    before, notable = contents(archive), landmarks(archive)
+    stamp = [*log.states][len(log.states) // 2]
+    for number in count(1):
+        reset(archive, before)
+        read = reopened(archive)
+        acted = at_request(number, read, monkeypatch, lambda: merge(archive))
+        if reader == "restore":
+            assert restored(read, stamp) == log.states[stamp]
+        elif reader == "check":
+            assert read.check()
+        else:
+            assert landmarks(read) == notable
+        if not acted:
+            break
+        wait_until(lambda: len(objects(archive, "log")) == KEPT, 60)  # in a prefetching thread
+    assert number > 2 * GROUP
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+@in_both_stores
+def test_two_leaders_merge_different_ranges_at_once(archive, log, writer, monkeypatch):
+    def merge_fewer():
+        with monkeypatch.context() as patch:
+            patch.setattr(merger_module, "MAX_BYTES", 24 * PAGE)
+            merge(archive)
+
+    before, notable, has_overlapped = contents(archive), landmarks(archive), False
+    for number in count(1):
+        reset(archive, before)
+        stalled = reopened(archive)
+        acted = at_request(number, stalled, monkeypatch, merge_fewer)
+        GenerationMerger(stalled, 1).merge_next()
+        if not acted:
+            break
+        firsts = [*map(index_of, objects(archive, "merged"))]
+        has_overlapped |= len(set(firsts)) < len(firsts)
+        assert restored(archive, log.stamp) == log.files
+        assert landmarks(archive) == notable
+        assert archive.check()
+    assert has_overlapped
+
+
+@in_both_stores
+@pytest.mark.parametrize("rounds", [3, for_release(40)])
+def test_any_of_the_replaced_objects_may_be_left(archive, log, writer, rounds):
+    """As in a copy of the archive that was made meanwhile."""
+    before, notable = contents(archive), landmarks(archive)
+    merge(archive)
+    after, chance = contents(archive), random.Random(rounds)
+    for _ in range(rounds):
+        reset(archive, after | {name: before[name] for name in before if chance.random() < 0.5})
+        check(archive, log)
+        assert landmarks(archive) == notable
+        assert archive.check()
+
+
+def test_large_transactions_and_bases_within_merged_segments(archive, log, new_writer, monkeypatch):
+    """Some segments are too large to be merged, and some transactions are abandoned."""
+    monkeypatch.setattr(merger_module, "MAX_SMALL", 700)
+    writer = new_writer()
+    for _ in log.work(8):
+        if log.chance.random() < 0.7:
+            log.close()
+            writer = new_writer() if log.chance.random() < 0.2 else writer
+            writer._write()
+            if log.chance.random() < 0.2:
+                store_base(log, writer)
+            merge(archive)
+    writer._write()
+    assert len(objects(archive, "merged")) > 2
+    assert index_of(objects(archive, "log")[0]) < index_of(objects(archive, "merged")[-1])
+    assert archive.check()
+    check(archive, log)
+
+
+def test_large_segments_are_not_read(archive, writer, monkeypatch):
+    monkeypatch.setattr(merger_module, "MAX_SMALL", 100)
+    monkeypatch.setattr(archive.store, "read", pytest.fail)
+    assert not GenerationMerger(archive, 1).merge_next()
+
+
+def test_memory_is_bounded_however_well_segments_compress(archive, monkeypatch):
+    monkeypatch.setattr(merger_module, "MAX_SEGMENTS", 40)
+    monkeypatch.setattr(merger_module, "MAX_BYTES", 1 << 20)
+    pages = dict.fromkeys(range(1, 129), memoryview(bytes(PAGE)))
+    for entry in range(1, 60):
+        segment = PackedSegment(entry, entry, [Transaction("app", pages, 128, entry, entry)], {})
+        archive.put(segment_name(1, entry), *segment.encode())
+    with allocates_less_than(5 << 20):
+        merge(archive)
+    assert {last_of(each) - index_of(each) + 1 for each in objects(archive, "merged")} == {2}
+
+
+# --- damage ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("how", ["damaged", "missing"])
+def test_merging_passes_a_lost_segment_and_does_not_hide_it(archive, log, writer, how):
+    name = objects(archive, "log")[1]
+    damage(archive, name) if how == "damaged" else archive.store.remove([name])
+    refused = refusals(archive, log)
+    for _ in range(2):  # as short runs do, which remember nothing
+        GenerationMerger(archive, 1).merge_next()
+    assert index_of(objects(archive, "merged")[-1]) > index_of(name)
+    assert refusals(archive, log).keys() == refused.keys()
+    with pytest.raises(FileDamaged, match=name):
+        archive.check()
+
+
+@pytest.mark.parametrize("kind", ["merged", "merged-landmarks"])
+def test_nothing_is_deleted_for_an_object_that_comes_back_damaged(
+    archive, log, writer, monkeypatch, kind
+):
+    before, notable, create = objects(archive), landmarks(archive), archive.store.create
+    monkeypatch.setattr(
+        archive.store,
+        "create",
+        lambda name, content: create(name, content[:-1] if f"/{kind}/" in name else content),
+    )
+    assert GenerationMerger(archive, 1).merge_next()
+    assert set(before) < set(objects(archive))
+    check(archive, log)
+    assert landmarks(archive) == notable
+    with pytest.raises(FileDamaged, match=objects(archive, kind)[0]):
+        archive.check()
+
+
+def test_a_damaged_merged_segment_costs_the_times_up_to_the_next_base(archive, log, writer):
+    store_base(log, writer)
+    merge(archive)
+    name = objects(archive, "merged")[1]
+    damage(archive, name)
+    errors = refusals(archive, log)
+    assert [*errors] == [*log.states][index_of(name) - 1 : -1]
+    assert all(name in each.message for each in errors.values())
+
+
+def test_the_checksums_that_stay_are_intact(archive, writer):
+    names = objects(archive, "checksums")
+    damage(archive, names[GROUP - 1])
+    merge(archive)
+    assert objects(archive, "checksums")[0] == names[GROUP - 2]
+
+
+def test_a_leader_continues_after_a_merged_segment(archive, log, writer, new_writer):
+    """A lifecycle rule deletes the newest small segments first, since they were stored earlier."""
+    merge(archive)
+    archive.store.remove(objects(archive, "log"))
+    write(log, new_writer())
+    assert archive.generations() == [1]
+    check(archive, log)
+
+
+# --- stores and writers ---------------------------------------------------------------------------
+
+
+def test_nothing_is_deleted_before_the_store_lists_the_merged_segment(archive, writer, monkeypatch):
+    before, names = objects(archive), archive.store.names
+    with monkeypatch.context() as patch:
+        patch.setattr(archive.store, "names", lambda *at: [] if "merged" in at[0] else names(*at))
+        with pytest.raises(ArchiveError, match="does not list"):
+            GenerationMerger(archive, 1).merge_next()
+    assert set(before) < set(objects(archive))
+
+
+@pytest.mark.parametrize("how", ["refuses", "ignores"])
+def test_a_store_that_does_not_delete_gets_one_merged_segment(
+    archive, log, writer, monkeypatch, caplog, how
+):
+    """Each leader tries again, ever more rarely, and none warns."""
+
+    def remove(_names):
+        if how == "refuses":
+            raise ArchiveError("Access Denied")
+
+    monkeypatch.setattr(archive.store, "remove", remove)
+    monkeypatch.setattr(StoreWatch, "open", lambda *_: archive)
+    monkeypatch.setattr(merger_module, "MIN_RETRY_DELAY", 0.001)
+    for _ in range(2):
+        merger = Merger(writer._settings, lambda: writer._position)
+        merger.start()
+        merger.await_turn(lambda: None)
+        wait_until(lambda merger=merger: merger._retry_delay > 0.02, 60)
+        merger.stop()
+        assert merger._task.join(60)
+    assert len(objects(archive, "merged")) == 1
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+    check(archive, log)
+
+
+def test_the_store_is_asked_only_when_merging_is_due(archive, writer, monkeypatch):
+    merge(archive)
+    position, requests = Position(1, Start(1, 1, 0, 0), 1, segments=KEPT + GROUP - 1), []
+    before_requests(archive, monkeypatch, lambda: requests.append(position.segments))
+    monkeypatch.setattr(StoreWatch, "open", lambda *_: archive)
+    merger = Merger(writer._settings, lambda: position)
+    for _ in range(GROUP + 2):
+        merger._step()
+        position = position._replace(segments=position.segments + 1)
+    assert sorted(set(requests)) == [KEPT + GROUP, KEPT + 2 * GROUP]
+
+
+@in_both_stores
+@pytest.mark.parametrize("stalls", ["before its step", "in its request"])
+def test_a_stalled_leader_leaves_nothing_under_a_freed_name(
+    archive, log, new_writer, monkeypatch, stalls
+):
+    stalled = new_writer()
+    write(log, stalled)
+    log.commit("app", 3)
+    log.close()
+    store, create = stalled._archive.store, stalled._archive.store.create
+
+    def succeed():
+        write(log, new_writer(), 2 * GROUP)
+        merge(archive)
+
+    def create_late(name, content):
+        if "/log/" in name and not objects(archive, "merged"):
+            succeed()
+        return create(name, content)
+
+    if stalls == "before its step":
+        succeed()
+        monkeypatch.setattr(store, "create", pytest.fail)
+    else:
+        monkeypatch.setattr(store, "create", create_late)
+    stalled._write()
+    assert stalled._position is None
+    assert index_of(objects(archive, "log")[0]) > last_of(objects(archive, "merged")[-1])
+    check(archive, log)
+
+
+def test_a_leader_that_stalls_after_a_large_segment_leaves_it(
+    archive, log, new_writer, monkeypatch
+):
+    """Its successor has merged only later ones."""
+    monkeypatch.setattr(merger_module, "MAX_SMALL", 2000)
+    stalled = new_writer()
+    write(log, stalled)
+    log.commit("app", 90)
+    log.close()
+    name, create = segment_name(1, log.index), stalled._archive.store.create
+
+    def answer_late(created, content):
+        is_new = create(created, content)
+        if created == name:
+            write(log, new_writer(), 2 * GROUP)
+            merge(archive)
+        return is_new
+
+    monkeypatch.setattr(stalled._archive.store, "create", answer_late)
+    stalled._write()
+    assert stalled._position is None
+    assert objects(archive, "log")[0] == name
+    check(archive, log)
+
+
+def test_segments_that_overlap_are_applied_once_and_kept(archive, log, writer):
+    """A stalled leader of an earlier release does not know that its name was freed."""
+    names = objects(archive, "log")
+    entries = [each for part in Generation(archive, 1).segments(0) for each in part.transactions]
+    first, last = index_of(names[1]) + 1, index_of(names[3])
+    archive.put(
+        segment_name(1, first), *PackedSegment(first, last, entries[first - 1 : last], {}).encode()
+    )
+    check(archive, log)
+    merge(archive)
+    assert objects(archive, "merged")
+    check(archive, log)
+
+
+def test_the_audit_does_not_take_merged_segments_for_lost(archive, log, writer):
+    merge(archive)
+    assert Generation(archive, 1).can_restore(writer._position)
+    store_base(log, writer)
+    write(log, writer, 2 * GROUP)
+    merge(archive)
+    remove_older(archive, log.stamp / 1e6)
+    assert Generation(archive, 1).can_restore(writer._position)
+
+
+# --- retention ------------------------------------------------------------------------------------
+
+
+@in_both_stores
+def test_merged_segments_expire(archive, log, writer):
+    store_base(log, writer)
+    since, index = log.stamp, log.index
+    write(log, writer, 2 * GROUP)
+    merge(archive)
+    remove_older(archive, since / 1e6)
+    for kind in ("merged", "merged-landmarks"):
+        oldest = objects(archive, kind)[0]
+        assert index_of(oldest) <= index < last_of(oldest)
+    assert archive.check()
+    check(archive, log, since)
+    with pytest.raises(ArchiveError, match="does not reach back"):
+        restored(archive, FIRST_STAMP + 10)
+
+
+def test_what_an_earlier_release_left_of_a_generation_expires(archive, log, writer):
+    """It removes only the kinds that it knows."""
+    merge(archive)
+    writer._position = writer._begin(writer._archive, 2, writer._own_end(), log.stamp)
+    write(log, writer)
+    archive.store.remove([each for each in objects(archive) if "/merged" not in each])
+    archive.store.remove(["generation/000001"])
+    remove_older(archive, log.stamp / 1e6)
+    assert not objects(archive)
+
+
+# --- short runs -----------------------------------------------------------------------------------
+
+
+def store_runs(archive, offsets, longest=0):
+    """Store one segment for each run of a script, whose clock has an offset from its timestamps."""
+    archive.begin(1, Start(1, FIRST_STAMP, 0, 0))
+    tick, known = Tick(FIRST_STAMP, 0), []
+    for entry, offset in enumerate(offsets, 1):
+        at = tick.at + (48 if entry == longest else 1) * HOUR
+        pages = {1: memoryview(bytes(PAGE))}
+        commit = Transaction("app", pages, 1, entry, at, offset=offset, elapsed=Elapsed.UNKNOWN)
+        jumps, tick = jumps_in([commit], tick)
+        archive.put_jumps(1, jumps)
+        known = [*known, *jumps][-MAX_JUMPS:]
+        meta = {JUMPS: known, WRITER: (f"host-{entry // 2}", at - entry % 2 * HOUR)}
+        archive.put(segment_name(1, entry), *PackedSegment(entry, entry, [commit], meta).encode())
+
+
+def test_restarts_are_thinned_out_but_the_longest_stop_stays(archive, monkeypatch):
+    monkeypatch.setattr(merger_module, "MAX_SEGMENTS", 50)
+    store_runs(archive, [0] * (100 + KEPT), longest=20)
+    merge(archive)
+    jumps = Generation(archive, 1).jumps
+    assert len(jumps) == 2 * (MAX_JUMPS + 1) + KEPT
+    assert max(each.step for each in jumps) == 48 * HOUR
+
+
+@pytest.mark.parametrize("ahead", range(10, 30, 2))
+def test_each_time_means_the_same_if_a_clock_was_ahead_for_some_runs(archive, monkeypatch, ahead):
+    monkeypatch.setattr(merger_module, "MAX_SEGMENTS", 20)
+    offsets = [0] * (ahead + 2) + [-47 * HOUR] * (60 - ahead)
+    store_runs(archive, offsets, longest=ahead)
+    before = Generation(archive, 1).timeline
+    merge(archive)
+    after = Generation(archive, 1).timeline
+    assert len(after.jumps) < len(before.jumps)
+    assert after.wrong == before.wrong != []
+    stamps = [each.at for each in before.jumps]
+    assert [*map(after.time, stamps)] == [*map(before.time, stamps)]
+
+
+def test_each_entry_keeps_its_writer(archive):
+    store_runs(archive, [0] * (2 * GROUP + KEPT))
+    entries = range(1, 2 * GROUP + KEPT + 1)
+    before = [Generation(archive, 1).writer(each) for each in entries]
+    merge(archive)
+    assert len(objects(archive, "merged")) == 2
+    assert [Generation(archive, 1).writer(each) for each in entries] == before
