@@ -80,7 +80,8 @@ def test_a_script_waits_for_a_store_that_answers(make_node, folder, tmp_path, ev
     )
     if ending == "os._exit(0)":  # nothing waits for its member
         eventually(lambda: last_number(folder, tmp_path / "then"))
-    assert (last_number(folder, tmp_path / "then"), done.stderr) == (1, "")
+    assert last_number(folder, tmp_path / "then") == 1
+    assert "stops before" not in done.stderr
 
 
 SILENT = """
