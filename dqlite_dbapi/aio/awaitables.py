@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, Generic
 
 from dqlite_dbapi.aio.cursor import AsyncCursor
@@ -44,14 +44,42 @@ class Executing(Coroutine[Any, Any, AsyncCursor[R]]):
         await self._cursor.close()
 
 
-class Connecting(Generic[R]):
-    """The return value of `connect`: await it for a connection, or use it with `async with`."""
+class Connecting(Coroutine[Any, Any, "AsyncConnection[R]"], Generic[R]):
+    """The return value of `connect`: await it for a connection, or use it with `async with`.
+
+    It is a coroutine, so that `asyncio.create_task` and `asyncio.run` accept it. Unlike other
+    coroutines it can be awaited again, as after an error, and need not be awaited at all.
+    """
 
     def __init__(self, connection: AsyncConnection[R]) -> None:
         self._connection = connection
+        self._attempt: Coroutine[Any, Any, AsyncConnection[R]] | None = None  # that a task drives
 
     def __await__(self) -> Generator[Any, Any, AsyncConnection[R]]:
         return self._connection.open().__await__()
+
+    def send(self, value: Any, /) -> Any:
+        """Begin to connect, or resume that."""
+        return self._step(lambda attempt: attempt.send(value))
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception in the attempt to connect."""
+        return self._step(lambda attempt: attempt.throw(*error))
+
+    def close(self) -> None:
+        """End the attempt to connect, if one is under way."""
+        if self._attempt is not None:
+            self._attempt.close()
+            self._attempt = None
+
+    def _step(self, resume: Callable[[Coroutine[Any, Any, AsyncConnection[R]]], Any]) -> Any:
+        if self._attempt is None:
+            self._attempt = self._connection.open()
+        try:
+            return resume(self._attempt)
+        except BaseException:  # also StopIteration, with the connection
+            self._attempt = None
+            raise
 
     async def __aenter__(self) -> AsyncConnection[R]:
         return await self

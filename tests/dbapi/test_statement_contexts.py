@@ -28,6 +28,36 @@ def test_a_statement_is_a_context_that_closes_its_cursor(single, database):
     asyncio.run(use())
 
 
+async def select_and_close(connection):
+    async with connection.execute("SELECT 1") as cursor:
+        rows = await cursor.fetchall()
+    await connection.close()
+    return rows
+
+
+def test_connect_works_wherever_a_coroutine_does(single, database):
+    async def as_task():
+        task = asyncio.create_task(connect(single.addresses, database))
+        return await select_and_close(await task)
+
+    assert asyncio.run(as_task()) == [(1,)]
+    connection = asyncio.run(connect(single.addresses, database))
+    assert asyncio.run(select_and_close(connection)) == [(1,)]
+
+
+def test_connect_may_be_awaited_again_or_never(single, database):
+    async def use():
+        connecting = connect(single.addresses, database)
+        cancelled = asyncio.create_task(connecting)
+        cancelled.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await cancelled
+        return await select_and_close(await connecting)
+
+    connect(single.addresses, database)  # a coroutine would warn, and warnings are errors
+    assert asyncio.run(use()) == [(1,)]
+
+
 def test_a_statement_runs_as_a_task(single, database):
     async def use():
         async with connect(single.addresses, database) as connection:
