@@ -143,6 +143,13 @@ class IntegrityError(DatabaseError, standard.IntegrityError):
     """A constraint was violated (PEP 249)."""
 
 
+class DatatypeMismatch(DataError, IntegrityError):
+    """A value is no integer where SQLite needs one, as in an INTEGER PRIMARY KEY or a LIMIT.
+
+    `sqlite3` raises `IntegrityError` for it.
+    """
+
+
 class InternalError(DatabaseError, standard.InternalError):
     """The member or the driver is in a state that should be impossible (PEP 249)."""
 
@@ -400,7 +407,7 @@ _CLASSES: dict[int, type[Error]] = {
     17: OperationalError,
     18: DataError,
     19: IntegrityError,
-    20: DataError,
+    20: DatatypeMismatch,
     21: ProgrammingError,
     23: NotSupportedError,
     25: ProgrammingError,

@@ -16,7 +16,6 @@ from dqlite_dbapi.errors import (
     Busy,
     ConnectionLost,
     Error,
-    IntegrityError,
     Interrupted,
     OperationalError,
     ProgrammingError,
@@ -342,7 +341,7 @@ class Transaction:
         """True if SQLite may have rolled back the whole transaction because of `error`."""
         if not self.is_open or error.code is None or error.is_disconnect:
             return False
-        return isinstance(error, IntegrityError) or error.code & 0xFF in _MAY_ROLL_BACK
+        return error.code & 0xFF in _MAY_ROLL_BACK
 
     def require_no_lost_commit(self) -> None:
         """Raise an error if the last call was a COMMIT that lost its transaction."""

@@ -38,7 +38,6 @@ from dqlite_dbapi.wire.params import NATIVE
 
 T = TypeVar("T")
 _SQLITE_ERROR = 1  # a mistake in the statement
-_SQLITE_MISMATCH = 20  # a key has the wrong type
 _WAS_WRITTEN = (
     "SELECT 1 FROM pragma_schema_version, pragma_user_version, pragma_application_id"
     " WHERE schema_version OR user_version OR application_id"
@@ -151,7 +150,7 @@ class ClusterCursor(Cursor[Any]):
 def _raise_as_in_sqlite3(error: Error) -> NoReturn:
     """Raise `error` as a class with a name that `sqlite3` has: Peewee recognises it by that."""
     kind: type[Error] = IntegrityError
-    if error.code != _SQLITE_MISMATCH:
+    if not isinstance(error, IntegrityError):  # some are a `DataError` too
         kind = next(kind for kind in type(error).__mro__ if hasattr(sqlite3, kind.__name__))
     # Only programs that know this driver use named locks.
     if kind is type(error) or isinstance(error, (LockLost, Deadlock)):

@@ -42,6 +42,41 @@ def test_what_sqlite_says_is_the_whole_text(connection, table, sql, kind, text):
     assert str(pickle.loads(pickle.dumps(error))) == text  # noqa: S301
 
 
+#: The class that `sqlite3` raises for each of SQLite's primary result codes.
+CLASSES_OF_SQLITE3 = {
+    **dict.fromkeys((1, 3, 4, 5, 6, 8, 9, 10, 13, 14, 15, 16, 17), sqlite3.OperationalError),
+    **dict.fromkeys((11, 22, 23, 24, 26, 27, 28), sqlite3.DatabaseError),
+    **dict.fromkeys((2, 12), sqlite3.InternalError),
+    **dict.fromkeys((19, 20), sqlite3.IntegrityError),
+    **dict.fromkeys((21, 25), sqlite3.InterfaceError),
+    7: MemoryError,
+    18: sqlite3.DataError,
+}
+
+
+def test_only_the_documented_codes_have_another_class_than_in_sqlite3():
+    assert sorted(CLASSES_OF_SQLITE3) == list(range(1, 29))
+    ours = {code: errors.from_failure(code, "text") for code in CLASSES_OF_SQLITE3}
+    others = {
+        code: type(error).__name__
+        for code, error in ours.items()
+        if not isinstance(error, CLASSES_OF_SQLITE3[code])
+    }
+    assert others == {
+        7: "OperationalError",
+        12: "NotLeader",
+        21: "ProgrammingError",
+        25: "ProgrammingError",
+    }
+
+
+def test_a_key_of_the_wrong_type_is_an_integrity_error_and_a_data_error(connection, table):
+    with pytest.raises(sqlite3.IntegrityError, match="datatype mismatch") as caught:
+        connection.execute("INSERT INTO t VALUES ('abc', 'x')")
+    assert isinstance(caught.value, dqlite_dbapi.IntegrityError)
+    assert isinstance(caught.value, dqlite_dbapi.DataError)
+
+
 def test_a_hint_is_in_the_note(connection, database):
     with pytest.raises(sqlite3.OperationalError) as caught:
         connection.execute("SELECT * FROM missing")

@@ -125,8 +125,8 @@ def outcome(connection, schema, sql, items):
     try:
         cursor.executemany(sql, items)
     except (sqlite3.Error, dqlite_dbapi.Error) as problem:
-        error = type(problem).__name__
-        error = "IntegrityError" if "mismatch" in str(problem) else error
+        error = next(k for k in type(problem).__mro__ if k.__module__ == "sqlite3").__name__
+        error = "IntegrityError" if isinstance(problem, sqlite3.IntegrityError) else error
     lost = not connection.in_transaction
     seen = {
         "error": error,
