@@ -139,6 +139,15 @@ def test_asking_leaves_an_open_transaction_alone(driver, connection, earlier, en
     assert driver.was_applied(connection, token) is (earlier == "commit")
 
 
+def test_asking_ends_a_transaction_that_has_only_read(driver, connection, connect):
+    token = driver.begin(connection)
+    connection.commit()
+    reader = connect(begin="immediate")
+    count(reader)
+    assert reader.in_transaction
+    assert driver.was_applied(reader, token) is True
+
+
 def test_asking_ends_a_lost_transaction_only_for_its_own_token(driver, spoiled, proxy):
     earlier = driver.begin(spoiled)
     spoiled.commit()
