@@ -6,6 +6,7 @@ import os
 import shutil
 import socket
 import tempfile
+import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
@@ -183,6 +184,12 @@ class LocalCluster:
 
     def _all(self, action: Callable[[Node], None]) -> None:
         """Call `action` with every member at the same time; raises the first error."""
+        if not threading.main_thread().is_alive():  # in `atexit`, where executors refuse work
+            with ExitStack() as stack:
+                for member in self.members:
+                    stack.callback(action, member)
+            return
+
         with ThreadPoolExecutor(len(self.members)) as pool:
             pending = [pool.submit(action, member) for member in self.members]
         for result in pending:

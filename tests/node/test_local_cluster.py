@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -80,6 +82,17 @@ def test_nothing_is_left_of_a_cluster_that_does_not_start(tmp_path):
     assert not any(member.is_running for member in cluster.members)
     assert not Path(cluster.members[0].data_dir).parent.exists()
     cluster.close()
+
+
+@pytest.mark.slow
+def test_an_exit_handler_can_close_a_cluster():
+    code = (
+        "import atexit, dqlite_node; cluster = dqlite_node.LocalCluster(1); cluster.start();"
+        " atexit.register(lambda: print(cluster.members[0].is_running));"
+        " atexit.register(cluster.close)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert (done.stdout, done.stderr) == ("False\n", "")
 
 
 def test_the_number_of_ports_is_checked():
