@@ -1,0 +1,109 @@
+"""A migration program that was right with 0.3.0 or a later release is right now.
+
+A real run is right if it reaches the last revision without an error, and a dry run if it stores
+nothing. programs/migrations.py has the programs.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from dqlite_node import LocalCluster
+from tests.releases.builds import LAST, PROGRAMS, RELEASES, SUBFOLDER, run
+
+#: The releases whose results count, newest first.
+COMPARED = [each for each in reversed(RELEASES) if each.format >= SUBFOLDER]
+LATE_ROLLBACK = "CommandError: the rollback could not undo the migration"
+#: For each dry env.py, one that makes the same calls until the rollback.
+REAL_TWINS = {
+    "dry, late begin": "late begin",
+    "dry, early begin": "early begin",
+    "dry, own begin": "early begin",
+    "dry, engine.begin": "engine.begin",
+    "dry, template": "template",
+    "dry, inside": "template",
+    "dry, atomic": "atomic",
+    "dry, atomic, bare": "atomic, bare",
+    "dry, pragma": "pragma, commit",
+    "dry, asyncio": "asyncio",
+}
+#: The children that stay. Here the releases differ, although both may end without an error.
+CHILDREN = {
+    "off; block with replace": [[1], [2]],
+    "off; block with rebuild": [[1], [2]],
+    "off; block with refill": [[1], [2]],
+    "off; script": [[1], [2]],
+    "on; block with delete": [[1]],
+}
+
+
+def outcomes(python, group, stride):
+    with LocalCluster(1) as members:
+        output = run(
+            python, PROGRAMS / "migrations.py", *members.addresses, "d", group, str(stride)
+        )
+    return {tuple(program): result for program, result in map(json.loads, output.splitlines())}
+
+
+def needs_commit(program):
+    """Whether a real run of this history cannot go on unless it commits."""
+    scheme, _, history = program
+    words = ("seed", "create_all", "update; read", "update; raw", "update; delete", "of its column")
+    return scheme == "sqlite+dqlite" and any(each in history for each in words)
+
+
+def check(program, ours, earlier):
+    """Assert that a program does no worse than with the releases, which are newest first."""
+    _, env, history = program
+    right = [each[program] for each in earlier if each[program]["is_right"]]
+    if env.startswith("dry") and not ours["is_right"]:
+        assert ours["error"] is not None, "it has stored changes in silence"
+        if right:
+            assert needs_commit(program)
+            assert ours["error"].startswith(LATE_ROLLBACK)
+            assert "dqlite_migration_lock" not in ours["tables"]
+    elif right:
+        assert ours["is_right"], ours["error"]
+        if history in CHILDREN:
+            assert ours["tables"]["child"] == CHILDREN[history]
+        elif history == "ddl, update, read":  # the releases have read different rows
+            assert ours["tables"] | {"note": []} == right[0]["tables"] | {"note": []}
+        else:
+            assert ours["tables"] == right[0]["tables"]
+
+
+def failures(ours, earlier):
+    found = {}
+    for program, result in ours.items():
+        try:
+            check(program, result, earlier)
+        except AssertionError as error:
+            found[program] = str(error)
+    return found
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("group", "stride"), [("commits", 17), ("keys", 5)])
+def test_a_sample_does_no_worse_than_with_the_last_release(python_of, group, stride):
+    ours = outcomes(sys.executable, group, stride)
+    assert any(each["is_right"] for each in ours.values())
+    assert failures(ours, [outcomes(python_of(LAST), group, stride)]) == {}
+
+
+@pytest.mark.release
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("group", ["commits", "keys"])
+def test_no_program_does_worse_than_with_any_release(python_of, group):
+    ours = outcomes(sys.executable, group, 1)
+    earlier = [outcomes(python_of(each), group, 1) for each in COMPARED]
+    assert failures(ours, earlier) == {}
+
+    # A dry run that was right may store changes only for the sake of a real run that was right too.
+    for (scheme, env, history), result in ours.items():
+        was_right = any(each[scheme, env, history]["is_right"] for each in earlier)
+        if was_right and not result["is_right"]:
+            print(scheme, env, history, sep=" | ")
+            assert any(each[scheme, REAL_TWINS[env], history]["is_right"] for each in earlier)
