@@ -14,8 +14,9 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi import OperationalError, ProgrammingError
+from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.statement_hooks import Steps, run_steps
-from dqlite_dbapi.sql import Kind, classify
+from dqlite_dbapi.sql import Kind, classify, quoted
 
 from . import internals
 
@@ -53,6 +54,21 @@ class ActiveRun:
             _all_runs.remove(self)  # a task that a revision has started keeps its context
             _runs.reset(token)
 
+    @property
+    def is_active(self) -> bool:
+        """Whether the run's revisions are still under way."""
+        return self in _all_runs
+
+    @property
+    def is_in_this_thread(self) -> bool:
+        """Whether the caller may use the run's connection."""
+        return self.is_active and self.thread == get_ident() and self in _runs.get()
+
+    def end_deferred_block(self) -> None:
+        """Commit for an `autocommit_block()` that has deferred that."""
+        if self.commit_for_block is not None:
+            self.commit_for_block()
+
     def answer(self, context: Any, sql: str, parameters: Any) -> None:
         """Run another connection's query in this run's transaction, and give it the rows."""
         if not classify(sql).is_read:
@@ -70,7 +86,7 @@ class ActiveRun:
 def run_on_database_of(driver: Any) -> ActiveRun | None:
     """Return the innermost run on the database of a connection of the driver, if there is one."""
     for run in reversed(_runs.get()):
-        if run in _all_runs and _database_id(run.driver) == _database_id(driver):
+        if run.is_active and _database_id(run.driver) == _database_id(driver):
             return run
     return None
 
@@ -80,10 +96,8 @@ def _database_id(driver: Any) -> tuple[str, str]:
     return driver.executor.session.address, driver.options.database
 
 
-def note_second_connection(
-    driver: Any, sql: str | None = None, *, locks: bool = False
-) -> ActiveRun | None:
-    """Prepare the run on a connection's database, if any, for its `sql` or for unknown statements.
+def note_second_connection(driver: Any, sql: str, *, locks: bool = False) -> ActiveRun | None:
+    """Prepare the run on a connection's database, if any, for its statement `sql`.
 
     `locks`: `sql` takes the write lock even if it only reads. Returns the run if that has to
     `answer` the query.
@@ -91,32 +105,52 @@ def note_second_connection(
     # Another thread may be doing unrelated work, so it must neither commit nor fail the run.
     for each in tuple(_all_runs):
         is_other = each.thread != get_ident() and driver.executor.supervisor is None
-        if sql and is_other and _database_id(each.driver) == _database_id(driver):
+        if is_other and _database_id(each.driver) == _database_id(driver):
             each.second_connections.warn(sql, "a connection in another thread")
+
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:
         return None
     was_open = run.driver.in_transaction
-    if run.commit_for_block is not None:
-        run.commit_for_block()
+    run.end_deferred_block()
     if run.thread != get_ident():
         return None
+
+    executor = driver.executor
+    locks = locks or Kind.READ in executor.begin_on
+    # The run's connection has other TEMP tables, and may convert values in another way.
+    is_alike = executor.options.detect_types == run.driver.options.detect_types
+    is_alike &= not executor.has_temp_schema
     with suppress(ProgrammingError):  # the statement itself is going to raise it
-        if not run.second_connections.admit(sql, locks or Kind.READ in driver.executor.begin_on):
+        if not run.second_connections.admit(classify(sql), locks=locks, is_alike=is_alike):
             return run
+
     if was_open and not run.driver.in_transaction:
-        outcome = run_steps(getattr(driver, "driver_connection", driver), _reload_schema())
+        outcome = run_steps(getattr(driver, "driver_connection", driver), see_commit(executor))
         if isawaitable(outcome):
             internals.await_(outcome)
     return None
 
 
-def _reload_schema() -> Steps[None]:
-    """SQLite counts the values of an INSERT against the schema that it has last read."""
+def see_commit(executor: Executor) -> Steps[None]:
+    """Let a second connection see what the run has just committed.
+
+    A transaction that has only read begins again, since it could not write on its old snapshot.
+    """
+    transaction = executor.transaction
+    restarts = transaction.is_open and not (transaction.may_have_written or transaction.blocks)
+    opening = transaction.opening if restarts else None
+    savepoints = tuple(transaction.savepoints)
+    if opening is not None:
+        if executor.stream.is_open:
+            yield executor.stream.drain()  # the rollback would discard the remaining rows
+        yield "ROLLBACK"
+
+    # SQLite counts the values of an INSERT against the schema that it has last read.
     yield "SELECT 1 FROM sqlite_master LIMIT 1"
 
-
-def note_raw_connection(driver: Any, *_: object) -> None:
-    """Prepare for `raw_connection()`, which bypasses the dialect: a listener for `checkout`."""
-    if _runs.get() and not internals.is_in_connect():
-        note_second_connection(driver)
+    if opening is not None:
+        if opening.kind is Kind.BEGIN:
+            yield opening.text
+        for name in savepoints:
+            yield f"SAVEPOINT {quoted(name)}"

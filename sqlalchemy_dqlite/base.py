@@ -23,19 +23,19 @@ from dqlite_dbapi.sql import Kind, split
 from dqlite_dbapi.sql.identifiers import fold
 
 from . import internals
-from .active_migrations import note_raw_connection, note_second_connection, run_on_database_of
+from .active_migrations import note_second_connection, run_on_database_of
 from .alembic_plugin import register as register_with_alembic
 from .checks.ignored_options import warn_of_variant
 from .checks.keys_and_defaults import check_defaults, check_foreign_keys, read_row
 from .checks.missing_schema import raise_if_schema_is_missing
 from .checks.old_uuids import refuse_lost_uuids
 from .column_types import COLSPECS, REFLECTED_TYPES
+from .connection import Connection as DqliteConnection
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .embedded_member import MemberHolds
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
 from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
-from .pool_return import Connection as DqliteConnection
 from .pool_return import (
     close_if_in_transaction,
     complete_rollback,
@@ -43,6 +43,7 @@ from .pool_return import (
     note_ddl,
     roll_back,
 )
+from .raw_connection import note_raw_connection
 from .reflection import DqliteReflection, table_kinds
 from .url import read_url
 from .warn import warn_once
@@ -249,13 +250,14 @@ class DqliteDialectBase(DqliteReflection, SQLiteDialect):
             driver.rollback()
         elif self.detect_autocommit_setting(driver):
             return
-        note_second_connection(driver)
+        chosen = None if settings.read_only else settings.begin_mode
+        begin = BEGIN_BY_MODE["immediate" if has_token else chosen or "deferred"].text
+        note_second_connection(driver, begin)
         if has_token:
             mode, keep = settings.begin_mode or DEFAULT_BEGIN, settings.keep_tokens
             self._call_driver("begin_transaction", driver, begin=mode, keep_tokens=keep)
         else:
-            chosen = None if settings.read_only else settings.begin_mode
-            driver.execute(BEGIN_BY_MODE[chosen or "deferred"].text).close()
+            driver.execute(begin).close()
 
     def _warn_of_unprotected_reads(self, driver: Any, level: str | None) -> None:
         """Warn if the program has asked for SERIALIZABLE, and a read would begin no transaction."""

@@ -208,7 +208,12 @@ def on_return_to_pool(connection: Connection, reset: Callable[[Any], None]) -> N
     """Call `reset` once, when the connection returns to its pool; a detached one never does."""
     pooled: Any = connection.connection
     if pooled._connection_record is not None:
-        pooled._connection_record.finalize_callback.append(reset)
+        on_entry_return(pooled._connection_record, reset)
+
+
+def on_entry_return(entry: Any, reset: Callable[[Any], None]) -> None:
+    """Call `reset` once, when a pool's entry is checked in."""
+    entry.finalize_callback.append(reset)
 
 
 def is_in_autobegin() -> bool:

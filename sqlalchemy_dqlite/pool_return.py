@@ -39,22 +39,6 @@ def needs_rollback(driver: Any) -> bool:
     return executor is not None and executor.transaction.needs_rollback
 
 
-class Connection(engine.Connection):
-    """SQLAlchemy's connection, which also rolls back if a listener for `commit` raises.
-
-    SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
-    """
-
-    def _commit_impl(self) -> None:
-        try:
-            super()._commit_impl()
-        except BaseException:
-            if not (self.closed or self.invalidated) and needs_rollback(self.connection):
-                with suppress(Error):  # the first error is the one to show
-                    self.connection.rollback()
-            raise
-
-
 def note_ddl(connection: engine.Connection, sql: str) -> None:
     """Remember a statement that has succeeded, if it is DDL. A migration reports its own losses."""
     if ddl := _DDL.match(sql):

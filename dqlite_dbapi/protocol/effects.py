@@ -10,6 +10,7 @@
 - `Wait`: as `Sleep`, but the `Waiter` can end it sooner.
 - `FetchPassword`: call the program's function for the password of the next `Open`.
 - `Call`: call a function that may block, with asyncio in a thread.
+- `Await`: call a function and await its result; only with asyncio.
 - `Race`: run flows concurrently, each with a socket of its own; returns a `RaceResult`.
 - `SideFlow`: run a flow on another socket, and close that; returns what the flow returns.
 - `Watch`: during a long wait for a response, run a flow on another socket now and then.
@@ -20,7 +21,7 @@ socket, `Timeout` for an expired time limit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Hashable
+from collections.abc import Awaitable, Callable, Generator, Hashable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -110,6 +111,13 @@ class Call:
 
 
 @dataclass(frozen=True)
+class Await:
+    """Await what `function` returns; that is the answer. Only the asyncio runner can do it."""
+
+    function: Callable[[], Awaitable[Any]]
+
+
+@dataclass(frozen=True)
 class Race:
     """Run `flows` concurrently, at most `width` at once, until one returns without an error.
 
@@ -153,8 +161,8 @@ class Watch:
 #: Seconds between a runner's checks of a silent connection.
 SILENCE = 1.0
 Effect: TypeAlias = (
-    bytes | Into | Open | Limit | Check | Sleep | Wait | GetWaiter | FetchPassword | Call | Race
-    | SideFlow | Watch
+    bytes | Into | Open | Limit | Check | Sleep | Wait | GetWaiter | FetchPassword | Call | Await
+    | Race | SideFlow | Watch
 )  # fmt: skip
 Flow: TypeAlias = Generator[Effect, Any, T]
 

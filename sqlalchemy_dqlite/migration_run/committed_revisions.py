@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from dqlite_dbapi.sql import single_tokens
+
+from ..schema_changes.statement_effects import direct_effects
 
 
 @dataclass
@@ -12,11 +17,28 @@ class Uncommitted:
     rows: set[str] = field(default_factory=set)
     #: With the dialects named `sqlite`: rows that SQLite would not have committed yet either.
     revision_rows: set[str] = field(default_factory=set)
+    #: Those of both that INSERT, UPDATE or DELETE has changed, and not only DDL or a batch.
+    written: set[str] = field(default_factory=set)
     definitions: set[str] = field(default_factory=set)
+    #: Those of `definitions` that have changed in more than their `columns`.
+    replaced: set[str] = field(default_factory=set)
+    columns: set[str] = field(default_factory=set)  #: that were added, dropped or renamed
     has_ddl: bool = False
+    #: Whether the run has answered a query of a second connection, instead of committing its DDL.
+    has_skipped_commit: bool = False
     #: Whether a rollback on a SQLite file would undo writes of this revision; and earlier ones.
     has_revision_writes: bool = False
     has_earlier_writes: bool = False
+
+    def note_ddl(self, sql: str) -> None:
+        """Record a statement that changes the schema."""
+        tables = direct_effects(sql).tables
+        columns = _altered_columns(sql)
+        self.has_ddl = True
+        self.definitions |= tables
+        self.columns.update(columns)
+        if not columns:
+            self.replaced |= tables
 
     def commit_on_sqlite(self) -> None:
         """Record that SQLite would commit here, unless a transaction spans the revisions."""
@@ -24,6 +46,23 @@ class Uncommitted:
         self.has_revision_writes = False
         if not self.has_earlier_writes:
             self.revision_rows = set()
+
+
+def _altered_columns(sql: str) -> list[str]:
+    """Return the names of the column that an ALTER TABLE adds, drops or renames; else nothing."""
+    match [token.name for token in single_tokens(sql) if token.upper != "COLUMN"]:
+        case ["alter", "table", _, "add" | "drop", name, *_] if name != "constraint":
+            return [name]
+        case ["alter", "table", _, "rename", old, "to", new, *_]:
+            return [old, new]
+    return []
+
+
+class FirstCommit(NamedTuple):
+    """The first commit that a run has made before its end."""
+
+    time: str  #: just before it, by the leader's clock, as `dqlite-py restore --at` accepts it
+    cause: str  #: what a revision did
 
 
 class Progress:
@@ -34,6 +73,8 @@ class Progress:
         self.pending: list[str] = []  #: finished revisions that wait for a commit
         self.lost: list[str] = []  #: finished revisions that were rolled back
         self.is_commit_unknown = False
+        self.first_commit: FirstCommit | None = None
+        self.is_completed_on_close = False  #: whether the rest was committed for the program
         self._last_stored: str | None = None
         self._has_current_written = False  # in the open transaction
         self._partly_stored: str | None = None
@@ -46,6 +87,10 @@ class Progress:
     def wrote(self) -> None:
         """Record that a statement has changed the database."""
         self._has_current_written = self.current is not None
+
+    def wrote_elsewhere(self) -> None:
+        """Record that the current revision changes the database through another connection."""
+        self._partly_stored = self.current or self._partly_stored
 
     def end(self) -> None:
         """Record that the current revision has ended, and has written its version."""

@@ -7,8 +7,10 @@ from sqlalchemy.engine import Dialect
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.statement_hooks import Steps, set_pragma
 from dqlite_dbapi.errors import IntegrityError
+from dqlite_dbapi.sql import Kind, Statement
 
-from ..schema_changes.statement_effects import Effects
+from ..schema_changes.log import log
+from ..schema_changes.statement_effects import Effects, direct_effects
 from ..schema_changes.strict_mode import OPT_OUT, is_strict, refuse
 from .affected_tables import Schema
 from .committed_revisions import Progress
@@ -24,6 +26,11 @@ class ForeignKeyGuard:
         self.are_enforced: bool | None = None  #: outside of migrations; None until `read_setting`
         self.are_wanted = False  #: between the migration's transactions
         self.are_on = False  #: the current value, first read from the server
+        #: A revision's PRAGMA that differs from `are_enforced`; and that of an earlier revision,
+        #: unless the current one has its own.
+        self._last_pragma: bool | None = None
+        self._inherited: bool | None = None
+        self._has_warned = False
         self.orphans = OrphanCheck()
         self.parents = ReparentingCheck(executor)  #: for the open transaction
         self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
@@ -40,6 +47,53 @@ class ForeignKeyGuard:
             self.are_on = on
             yield from set_pragma(self._executor, f"PRAGMA foreign_keys = {on:d}")
 
+    def note_pragma(self, *, is_ignored_by_sqlite: bool) -> None:
+        """Record that a revision has set `are_wanted`. Only an OFF counts if SQLite ignores it."""
+        is_void = self.are_wanted == self.are_enforced or (self.are_wanted and is_ignored_by_sqlite)
+        self._last_pragma = None if is_void else self.are_wanted
+        self._inherited = None
+
+    def begin_revision(self) -> None:
+        """Check keys as if the revision ran alone, but remember the PRAGMA of an earlier one."""
+        self.are_wanted = bool(self.are_enforced)
+        self._inherited = self._last_pragma
+        self._has_warned = False
+
+    def end_run(self) -> None:
+        """Forget the PRAGMAs of a run's revisions."""
+        self._last_pragma = None
+        self.begin_revision()
+
+    @property
+    def are_required(self) -> bool:
+        """Whether a commit within the current revision must leave no orphans."""
+        return bool(self.are_enforced and self.are_wanted and self._inherited is None)
+
+    def are_wanted_for(self, statement: Statement) -> Steps[bool]:
+        """Return whether keys are to be on for a statement in autocommit mode.
+
+        After an earlier revision's PRAGMA, they are on if this revision runs alone and off if it
+        does not, or the other way round. Only a statement that picks its rows then cascades.
+        """
+        if self._inherited is None:
+            return self.are_wanted
+        if statement.kind is not Kind.WRITE:
+            return False
+        words = direct_effects(statement.text).words
+        if "REPLACE" in words or (statement.verb == "DELETE" and "WHERE" not in words):
+            return False
+        return (yield from self.read_schema()).may_cascade(statement.text)
+
+    def warn_of_cascade(self) -> None:
+        """Before a write with keys on, warn if an earlier revision has switched them off."""
+        if self._inherited is False and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "ON DELETE and ON UPDATE run for a statement of '%s', although an earlier revision"
+                " has switched foreign keys off: to prevent that, repeat PRAGMA foreign_keys=OFF",
+                self._progress.current,
+            )
+
     def read_schema(self) -> Steps[Schema]:
         """Return the schema as the open transaction sees it."""
         if self.schema is None:
@@ -52,7 +106,10 @@ class ForeignKeyGuard:
         """Record what a statement is about to change while keys are off."""
         yield from self.orphans.before(schema, effects, is_strict=bool(self.are_enforced))
         if is_write:
-            yield from self.parents.before_write(schema, effects, wants_keys=self.are_wanted)
+            # REPLACE names its key, so after an earlier OFF the children are meant to stay.
+            is_exempt = self._inherited is False and "REPLACE" in effects.words
+            wants_keys = self.are_wanted and not is_exempt
+            yield from self.parents.before_write(schema, effects, wants_keys=wants_keys)
 
     def before_commit(self, *, checks_orphans: bool = True) -> Steps[None]:
         """Raise `IntegrityError`, or warn, if rows have another parent than before, or none."""

@@ -20,12 +20,16 @@ from dqlite_dbapi.sql import classify
 
 from .. import internals
 from ..active_migrations import ActiveRun, note_second_connection, run_on_database_of
+from ..connection import Transaction
+from ..raw_connection import MISSING_SCHEMA
 from ..schema_changes.broken_dependents import Dependents
 from ..schema_changes.log import log
+from ..schema_changes.strict_mode import is_strict
 from . import callers_transaction
 from .connection import DriverConnection, run_on
 from .lock import MigrationLock
 from .second_connections import SecondConnections
+from .stored_dry_run import FinishedRun
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext, RevisionStep
@@ -58,7 +62,7 @@ class Run:
         self._callers_transaction = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
             self._callers_transaction = None  # begun by a statement after `configure()`
-        second = SecondConnections(self._supervisor, self._run, context.version_table)
+        second = SecondConnections(self._supervisor, self._run)
         self._info = ActiveRun(
             connection, self._raw, context.version_table, self._is_external, second
         )
@@ -78,11 +82,7 @@ class Run:
             run_migrations()
             return
         _enable_loggers()
-        began_late = callers_transaction.is_begun_after_configure(self._connection)
-        supervisor.may_be_dry_run = began_late or self._connection.in_nested_transaction()
-        supervisor.is_atomic_on_sqlite = (self._is_external and not began_late) or (
-            _asks_for_transactional_ddl(context) and not self._commits_each
-        )
+        self._classify_transaction()
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
         event.listen(self._connection, "before_cursor_execute", self._require_same_connection)
@@ -98,12 +98,37 @@ class Run:
                 with self._info.registered():
                     run_migrations()
             self._finish()
+            FinishedRun(self._connection, self._callers_transaction, supervisor.progress).watch()
         except BaseException as error:
             self._fail(error)
             raise
         finally:
             event.remove(self._connection, "before_cursor_execute", self._require_same_connection)
             internals.set_hooks(context, plan, callbacks)
+
+    def _classify_transaction(self) -> None:
+        """Tell the supervisor what it may commit early, by who has begun the transaction."""
+        context, connection, supervisor = self._context, self._connection, self._supervisor
+        began_late = callers_transaction.is_begun_after_configure(connection)
+        supervisor.may_be_dry_run = began_late or connection.in_nested_transaction()
+        supervisor.is_atomic_on_sqlite = (self._is_external and not began_late) or (
+            _asks_for_transactional_ddl(context) and not self._commits_each
+        )
+
+        # A `with` statement commits by itself, like Alembic's own transaction.
+        has_called_begin = self._is_external and not self._is_autobegun
+        supervisor.is_after_bare_begin = has_called_begin and not internals.is_in_with(connection)
+        has_option = bool(context.opts.get("transactional_ddl")) and not self._commits_each
+        supervisor.protects_rows = supervisor.is_after_bare_begin or (
+            (self._is_autobegun or has_option) and is_strict(connection.dialect)
+        )
+
+    @property
+    def _is_autobegun(self) -> bool:
+        """Whether a statement before `configure()` has begun the run's transaction."""
+        transaction = self._callers_transaction
+        is_autobegun = isinstance(transaction, Transaction) and transaction.is_autobegun
+        return self._is_external and is_autobegun
 
     def autocommit_block(self) -> AbstractContextManager[None]:
         """Commit, and run a block in autocommit mode. SQLAlchemy's transaction goes on.
@@ -165,7 +190,7 @@ class Run:
     def _require_no_outer_transaction(self) -> None:
         """Raise `CommandError` if this run would wait for the run that has started it."""
         if self._outer is not None:
-            note_second_connection(self._raw)
+            note_second_connection(self._raw, "BEGIN IMMEDIATE")
         if self._outer is not None and self._outer.driver.in_transaction:
             raise CommandError(
                 "a revision has started another migration on a second connection, which cannot"
@@ -230,6 +255,8 @@ class Run:
         else:
             defers_commit = is_callers and not is_partly_stored
         if defers_commit:
+            if self._may_never_be_committed(is_callers=is_callers):
+                callers_transaction.complete_on_close(self._connection, supervisor)
             internals.replace_own_transaction(self._context, transaction)
             self._require_commit()
             return
@@ -244,6 +271,16 @@ class Run:
         with self._wrapped_errors():
             self._connection.connection.commit()
 
+    def _may_never_be_committed(self, *, is_callers: bool) -> bool:
+        """Whether the program may rely on the run to commit, although it can still roll back."""
+        supervisor = self._supervisor
+        if not self._is_external:
+            return self._callers_transaction is None  # else Alembic commits
+        if supervisor.has_own_commit:
+            return True
+        # After `begin()`, the end of the transaction is up to the program.
+        return self._is_autobegun and (supervisor.has_committed or not is_callers)
+
     def _require_commit(self) -> None:
         """Fail the command if env.py ends, and the revisions are lost because it did not commit."""
         environment: Any = self._context.environment_context
@@ -255,8 +292,12 @@ class Run:
         config = environment.config
         is_cli = hasattr(config.cmd_opts, "cmd") and not config.attributes
 
+        # Until the rest is stored too, each new run would repeat the revision that has committed.
+        is_half_stored = supervisor.has_own_commit and progress.has_stored
+        commits = is_cli or (is_half_stored and not internals.is_in_with(self._connection))
+
         def check() -> None:
-            if is_cli and sys.exc_info()[1] is outer_error:
+            if commits and sys.exc_info()[1] is outer_error:
                 callers_transaction.commit_if_deferred(self._connection)
             is_lost = progress.lost and not supervisor.is_rollback_wanted
             has_failed = sys.exc_info()[1] is not outer_error
@@ -301,7 +342,10 @@ class Run:
         cause = getattr(error, "orig", error)
         if not isinstance(cause, Error) or self._supervisor.progress.current is None:
             return
-        is_missing = any(words in cause.message for words in ("no such ", "has no column named"))
+        # The run's connection also reports errors of its own, such as a batch's missing column.
+        is_missing = cause.code is not None and any(
+            each in cause.message for each in MISSING_SCHEMA
+        )
         if (isinstance(cause, Busy) or is_missing) and cause is not self._supervisor.last_error:
             _add_hint(error, cause, _SECOND_CONNECTION_HINT)
 

@@ -1,8 +1,8 @@
 """Decides what happens when a revision uses another connection to the database of its run.
 
 That connection can neither write nor see the run's changes until the run commits. With the dialects
-named `sqlite` the run then commits, since the revision relies on SQLite's earlier commits. But it
-never commits rows that a rollback could undo on SQLite: it answers a query itself instead.
+named `sqlite` the run then commits, since the revision relies on SQLite's earlier commits. It does
+so as late and as seldom as it can, since it may be a dry run: it answers most queries itself.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ from typing import Any
 from alembic.util import CommandError
 
 from dqlite_dbapi.core.statement_hooks import Steps
-from dqlite_dbapi.core.transaction import may_change_data
-from dqlite_dbapi.sql import Kind, classify, single_tokens
-from dqlite_dbapi.sql.identifiers import fold, tables_in
+from dqlite_dbapi.core.transaction import begins_with_lock, may_change_data
+from dqlite_dbapi.sql import Kind, Statement, single_tokens
+from dqlite_dbapi.sql.identifiers import tables_in
 
 from ..schema_changes.log import log
 from .transaction_control import MigrationSupervisor
 
 _USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
+_READS = "reads through a second connection"
+_WRITES = "writes through a second connection"
+_COUNT_ALL = re.compile(r"\(\s*\*\s*\)")
 _REFLECTS = re.compile(
     r"\b(sqlite_(master|schema|sequence)|pragma[\s_]+(\S+\.)?(table|index|foreign_key|user)_)",
     re.IGNORECASE,
@@ -31,68 +34,134 @@ _REFLECTS = re.compile(
 class SecondConnections:
     """Handles a revision's other connections. `run` executes steps on the run's connection."""
 
-    def __init__(
-        self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], Any], version_table: str
-    ) -> None:
-        self._version_table = fold(version_table)
+    def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], Any]) -> None:
         self._supervisor = supervisor
         self._run = run
         self._logged: set[str] = set()
 
-    def admit(self, sql: str | None, locks: bool) -> bool:
-        """Commit, warn or raise `CommandError` before a statement; None: any may follow.
+    def admit(self, statement: Statement, *, locks: bool, is_alike: bool) -> bool:
+        """Commit, warn or raise `CommandError` before a statement that SQLAlchemy sends.
 
-        Returns False if the run has to answer it instead. `locks`: it takes the write lock.
+        Returns False if the run has to answer it instead. `locks`: a query takes the write lock.
+        `is_alike`: a query has the same meaning on the run's connection.
         """
         supervisor = self._supervisor
-        if not supervisor.concerns_other_connections:
-            return True
-        statement = None if sql is None else classify(sql)
-        if statement is None or statement.kind is Kind.BEGIN:
-            # We cannot answer unknown queries, which on SQLite would see the earlier revisions.
-            is_atomic = supervisor.is_atomic_on_sqlite or supervisor.may_be_dry_run
-            rows = supervisor.uncommitted.rows - {self._version_table}
-            needs_rows = sql is None and rows and not is_atomic
-            if supervisor.is_like_sqlite and (needs_rows or not supervisor.commit_blocker):
-                self._run(supervisor.commit_early("uses a second connection", for_writer=True))
-            else:
-                self.warn(sql)
-        elif statement.is_read:
-            return self._admit_read(statement.text, locks=locks and statement.pragma is None)
-        elif may_change_data(statement) and supervisor.is_like_sqlite:
-            if supervisor.commit_blocker and self._run(_already_exists(statement.text)):
-                return False
-            reason = "writes through a second connection"
-            self._run(supervisor.commit_early(reason, for_writer=True))
-        elif may_change_data(statement):  # it gets `Busy`, which the revision might swallow
-            supervisor.fail("could not write through a second connection", _USE_BIND)
+        if statement.kind is Kind.BEGIN:
+            self._admit_begin(statement)
+        elif may_change_data(statement):
+            return self._admit_write(statement)
+        elif statement.is_read and supervisor.concerns_other_connections:
+            self._run(supervisor.keys.read_schema())
+            if supervisor.is_like_sqlite:
+                locks &= statement.pragma is None
+                return self._admit_read(statement.text, locks=locks, is_alike=is_alike)
+            self._require_committed_rows(statement.text)
         return True
 
-    def _admit_read(self, sql: str, *, locks: bool) -> bool:
-        supervisor, changes = self._supervisor, self._supervisor.uncommitted
-        self._run(supervisor.keys.read_schema())
-        tables = self._tables_in(sql)
-        if supervisor.is_like_sqlite and (locks or self._is_stale(sql, tables, changes.rows)):
-            if supervisor.is_atomic_on_sqlite or supervisor.commit_blocker:
-                for name in sorted(tables & changes.revision_rows):
-                    self._warn_once(
-                        f"a second connection sees the changes to {name} in"
-                        f" '{supervisor.progress.current}', but on SQLite it gets the old rows: if"
-                        f" you need those, read them before the change; else {_USE_BIND}"
-                    )
+    def _admit_begin(self, statement: Statement) -> None:
+        supervisor = self._supervisor
+        needs_commit = begins_with_lock(statement) and supervisor.concerns_other_connections
+        if needs_commit and supervisor.is_like_sqlite and not supervisor.commit_blocker:
+            self._run(supervisor.commit_early("uses a second connection", for_writer=True))
+
+    def _admit_write(self, statement: Statement) -> bool:
+        supervisor = self._supervisor
+        if supervisor.concerns_other_connections:
+            if not supervisor.is_like_sqlite:  # it gets `Busy`, which the revision might swallow
+                supervisor.fail("could not write through a second connection", _USE_BIND)
+                return True
+            if self._run(_already_exists(statement.text)):
                 return False
-            reason = "reads through a second connection"
-            self._run(supervisor.commit_early(reason, for_writer=locks))
-        elif names := ", ".join(sorted(tables & changes.rows)):
+            self._run(supervisor.commit_early(_WRITES, for_writer=True))
+        supervisor.progress.wrote_elsewhere()
+        return True
+
+    def _admit_read(self, sql: str, *, locks: bool, is_alike: bool) -> bool:
+        supervisor = self._supervisor
+        changes = supervisor.uncommitted
+        tables = self._tables_in(sql)
+        if not (locks or self._is_stale(sql, tables, changes.rows)):
+            self.warn(sql)
+            return True
+
+        # After a commit, later queries miss the revision's own writes, as they do on SQLite.
+        is_free = not (supervisor.is_atomic_on_sqlite or supervisor.avoids_commit)
+        needs_rows = locks or tables & changes.rows & changes.written
+        if (needs_rows and is_free) or not (is_alike or supervisor.commit_blocker):
+            self._run(supervisor.commit_early(_READS, for_writer=locks))
+            return True
+
+        # If only DDL would have been committed, a query that does not need it can miss them too.
+        changes.has_skipped_commit |= is_free
+        own_rows = tables & changes.revision_rows
+        needs_run = locks or tables & changes.rows or self._needs_ddl(sql, tables)
+        if own_rows and changes.has_skipped_commit and not needs_run:
+            self.warn(sql)
+            return True
+
+        for name in sorted(own_rows):
+            self._warn_once(
+                f"a second connection sees the changes to {name} in"
+                f" '{supervisor.progress.current}', but on SQLite it gets the old rows: if"
+                f" you need those, read them before the change; else {_USE_BIND}"
+            )
+        return False
+
+    def _require_committed_rows(self, sql: str) -> None:
+        """Fail the run if a query would get old rows."""
+        supervisor = self._supervisor
+        if names := ", ".join(sorted(self._tables_in(sql) & supervisor.uncommitted.rows)):
             problem = f"would read old rows of {names} through a second connection"
             hint = f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite"
             raise CommandError(supervisor.fail(problem, hint))
         self.warn(sql)
-        return True
+
+    # -- `raw_connection()`, whose queries the run cannot answer
+
+    def admit_raw(self, statement: Statement, *, locks: bool) -> None:
+        """Commit or warn before a statement. Where the run cannot commit, a write gets `Busy`."""
+        supervisor = self._supervisor
+        is_write = may_change_data(statement)
+        if not supervisor.concerns_other_connections:
+            if is_write:
+                supervisor.progress.wrote_elsewhere()
+            return
+
+        self._run(supervisor.keys.read_schema())
+        if supervisor.is_like_sqlite and not supervisor.commit_blocker:
+            if is_write or locks or begins_with_lock(statement):
+                self._run(supervisor.commit_early(_WRITES, for_writer=True))
+                if is_write:
+                    supervisor.progress.wrote_elsewhere()
+            elif statement.is_read and self._needs_commit_for_raw(statement.text):
+                self._run(supervisor.commit_early(_READS))
+        if statement.is_read:
+            self.warn(statement.text)
+
+    def _needs_commit_for_raw(self, sql: str) -> bool:
+        supervisor = self._supervisor
+        tables = self._tables_in(sql)
+        if supervisor.avoids_commit:
+            # A query that fails for lack of DDL gets another chance: see `commit_schema`.
+            return bool(tables & supervisor.uncommitted.rows) and not supervisor.is_atomic_on_sqlite
+        return bool(tables & supervisor.uncommitted.rows) or self._needs_ddl(sql, tables)
+
+    def commit_schema(self) -> None:
+        """Commit if the run may, and has DDL that a query has missed."""
+        supervisor = self._supervisor
+        may_commit = supervisor.is_like_sqlite and not supervisor.commit_blocker
+        if may_commit and supervisor.uncommitted.has_ddl:
+            self._run(supervisor.commit_early(_READS))
+
+    # -- what a query depends on
+
+    @property
+    def _views(self) -> dict[str, str]:
+        schema = self._supervisor.keys.schema
+        return schema.views if schema else {}
 
     def _tables_in(self, sql: str) -> set[str]:
-        schema = self._supervisor.keys.schema
-        return tables_in(sql, schema.views if schema else {})
+        return tables_in(sql, self._views)
 
     def _is_stale(self, sql: str, tables: set[str], rows: set[str]) -> bool:
         """Whether a query of `tables` would miss changes to the schema or the tables `rows`."""
@@ -100,11 +169,27 @@ class SecondConnections:
         is_changed = tables & (rows | changes.definitions)
         return bool(is_changed or (changes.has_ddl and _REFLECTS.search(sql)))
 
-    def warn(self, sql: str | None, who: str = "a second connection") -> None:
+    def _needs_ddl(self, sql: str, tables: set[str]) -> bool:
+        """Whether uncommitted DDL may change the result of a query of `tables`."""
+        changes = self._supervisor.uncommitted
+        if changes.has_ddl and _REFLECTS.search(sql):
+            return True
+        changed = tables & changes.definitions
+        if not changed:
+            return False
+        if not changed.isdisjoint(changes.replaced):
+            return True
+
+        # Only columns have come, gone or got another name.
+        views = self._views
+        texts = [sql, *(views[name] for name in tables & views.keys())]
+        names = {each.name for text in texts for each in single_tokens(_COUNT_ALL.sub("", text))}
+        return not names.isdisjoint({"*", "natural", *changes.columns})
+
+    def warn(self, sql: str, who: str = "a second connection") -> None:
         """Log once if a statement of `who` misses changes of the run. Any thread may call this."""
         changes = self._supervisor.uncommitted
-        rows = changes.rows | changes.revision_rows
-        if rows if sql is None else self._is_stale(sql, self._tables_in(sql), rows):
+        if self._is_stale(sql, self._tables_in(sql), changes.rows | changes.revision_rows):
             problem = "does not see what the migration has changed so far"
             self._warn_once(f"{who} {problem}: in a revision, {_USE_BIND}")
 

@@ -37,10 +37,9 @@ from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
 from ..schema_changes.log import log
 from ..schema_changes.preserved_trigger_guard import BatchTracker
-from ..schema_changes.statement_effects import direct_effects
-from ..schema_changes.strict_mode import OPT_OUT, follows_sqlite, is_strict
+from ..schema_changes.strict_mode import follows_sqlite, is_strict
 from .affected_tables import may_change_rows
-from .committed_revisions import Progress, Uncommitted
+from .committed_revisions import FirstCommit, Progress, Uncommitted
 from .foreign_key_check import OrphanCheck
 from .foreign_keys import ForeignKeyGuard
 from .lock import NAME, MigrationLock
@@ -49,6 +48,8 @@ _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
 _SAVEPOINT = "dqlite_revision"
 _OR_ROLLBACK = re.compile(r"\s*(?:INSERT|UPDATE)\s+OR\s+ROLLBACK\b", re.IGNORECASE)
+_NOW = "SELECT strftime('%Y-%m-%dT%H:%M:%f+00:00', 'now')"
+_CLOCK_RESOLUTION = 0.001  # seconds, of `_NOW`
 _LOG_INTERVAL = 5.0  # seconds between two lines about a large COMMIT
 
 
@@ -79,6 +80,7 @@ class MigrationSupervisor:
         self.defers_begin = False  #: whether Alembic is beginning the transaction for one
         self.has_work = False  #: whether the run has needed the write lock
         self.has_committed = False  #: whether it has committed before its end
+        self.has_own_commit = False  #: whether a revision has asked for such a commit
         self.last_error: Error | None = None  #: of a statement on this connection
         #: Checks views and triggers before SQLAlchemy commits operations without a run.
         self.check_dependents: Callable[[], None] | None = None
@@ -90,9 +92,14 @@ class MigrationSupervisor:
         self.may_be_dry_run = False
         #: Whether Alembic would run all revisions in one transaction on a SQLite file too.
         self.is_atomic_on_sqlite = False
+        #: Whether the program has called `begin()` before the run, and not in a `with` statement.
+        self.is_after_bare_begin = False
+        #: Whether rows that the run has written prevent a commit for a second connection.
+        self.protects_rows = False
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
+        self._last_lock: MigrationLock | None = None  # of a run that has ended in a transaction
         self._suspended: _Suspended | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
         self._failure: tuple[str, str] | None = None  # why the run cannot continue, and a hint
@@ -115,7 +122,7 @@ class MigrationSupervisor:
         """Begin a run: wait for other runs, but not for writers."""
         yield from self._sync_state()
         self.is_running, self._lock, self._failure = True, lock, None
-        self.has_work = self.has_committed = False
+        self.has_work = self.has_committed = self.has_own_commit = False
         transaction = self._transaction
         if transaction.is_open and transaction.may_have_written:
             self._callers_serial = transaction.serial
@@ -136,7 +143,7 @@ class MigrationSupervisor:
             self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
         )
         if self.progress.current is None:
-            self.keys.are_wanted = bool(self.keys.are_enforced)  # as if the revision ran alone
+            self.keys.begin_revision()
             self.tracker.begin_revision()
             yield from self.keys.parents.begin_revision(self.keys.read_schema)
 
@@ -158,7 +165,8 @@ class MigrationSupervisor:
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
             return self.keys.are_on and not pragma.is_on
-        if kind is Kind.WRITE and self.keys.are_wanted and not self.keys.are_on:
+        is_write = kind is Kind.WRITE and not self.keys.are_on
+        if is_write and (yield from self.keys.are_wanted_for(statement)):
             return (yield from self.keys.read_schema()).may_cascade(statement.text)
         # A plain VACUUM follows the commit.
         return kind is Kind.BEGIN or (kind is Kind.VACUUM and "INTO" in statement.text.upper())
@@ -174,6 +182,8 @@ class MigrationSupervisor:
             yield from self._lock.remove_lease()
         if not self.has_work:
             yield from self._resume_transaction()
+        if self._lock is not None and self._lock.has_lease:
+            self._last_lock = self._lock
         yield from self._end_run()
 
     def abort(self) -> Steps[None]:
@@ -201,7 +211,7 @@ class MigrationSupervisor:
         lock, self._lock, self._suspended = self._lock, None, None
         self.is_running, self.should_detach = False, True
         self.progress.current = None
-        self.keys.are_wanted = bool(self.keys.are_enforced)
+        self.keys.end_run()
         if lock is not None:
             yield from lock.release()
         yield from self.after_end()
@@ -240,20 +250,26 @@ class MigrationSupervisor:
     @property
     def commit_blocker(self) -> tuple[str, str] | None:
         """The work that prevents `commit_early`, and a hint; None if it may commit."""
-        changes = self.uncommitted
-        has_writes = changes.has_earlier_writes or changes.has_revision_writes
         if self._is_in_user_savepoint or (self.may_be_dry_run and not self.has_committed):
             return "a savepoint or a dry run", "run it outside of begin() and begin_nested()"
-        if has_writes and self.is_atomic_on_sqlite:
+        if self._has_writes and self.protects_rows and not self.has_committed:
             return (
                 "rows that env.py or its caller can still roll back",
                 "use op.get_bind(), or give Alembic a connection that is in no transaction, as"
                 " from engine.connect(), and do not pass transactional_ddl=True",
             )
-        if has_writes and is_strict(self.tracker.dialect):
-            hint = f"use op.get_bind(), or an autocommit_block() without BEGIN. {OPT_OUT}"
-            return "rows that the revision can still roll back", hint
         return None
+
+    @property
+    def avoids_commit(self) -> bool:
+        """Whether the run commits only if a revision cannot go on otherwise."""
+        keeps_writes = self.is_atomic_on_sqlite or is_strict(self.tracker.dialect)
+        return (self._has_writes and keeps_writes) or self.commit_blocker is not None
+
+    @property
+    def _has_writes(self) -> bool:
+        """Whether a rollback on a SQLite file would undo rows."""
+        return self.uncommitted.has_earlier_writes or self.uncommitted.has_revision_writes
 
     def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:
         """Commit the work so far, or raise `CommandError`. `reason`: what the revision does."""
@@ -265,7 +281,7 @@ class MigrationSupervisor:
             if for_writer and self.tracker.needs_sharing:
                 yield from self._ensure_transaction()
                 yield from self.tracker.share()
-            yield from self._commit()
+            yield from self._commit(reason=reason)
         except Error as error:
             self.fail(f"{reason}, and the commit for that failed: {error}", "remove the cause")
             raise
@@ -285,7 +301,7 @@ class MigrationSupervisor:
             and not (undoes_ddl and is_strict(self.tracker.dialect))
             # SQLAlchemy would end the caller's transaction, and the run would commit the next one.
             and not self.may_be_dry_run
-            and not self.uncommitted.has_earlier_writes
+            and not (self.is_after_bare_begin and self.uncommitted.has_earlier_writes)
         )
 
     @property
@@ -342,6 +358,10 @@ class MigrationSupervisor:
         """Handle the end of a transaction, and detach from the connection if finished."""
         if self.keys.are_enforced is not None:
             yield from self._sync_state()
+        if self._last_lock is not None and not (self.is_running or self._transaction.is_open):
+            lock, self._last_lock = self._last_lock, None
+            if self._executor.session.is_connected:
+                yield from lock.clean_up_lease()  # a rollback has undone its removal
         if self.should_detach and not self.is_running and self._open.serial is None:
             self._executor.supervisor = None
 
@@ -401,14 +421,15 @@ class MigrationSupervisor:
 
     def _run_write(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a write or a SAVEPOINT."""
-        is_first_write = self.limits_rollback and self.commit_blocker is None
+        is_first_write = self.limits_rollback and not self.avoids_commit
         is_first_write &= not self._transaction.savepoints
         if is_first_write and self._open.must_be_kept and _OR_ROLLBACK.match(statement.text):
             yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
         is_autocommit = not (begins or self._transaction.is_open)
         is_autocommit &= self._suspended is None or self.has_work
         commits_now = is_autocommit and statement.kind is not Kind.SAVEPOINT
-        yield from self._ensure_transaction(keys=commits_now and self.keys.are_wanted)
+        keys = commits_now and (yield from self.keys.are_wanted_for(statement))
+        yield from self._ensure_transaction(keys=keys)
         if is_autocommit:
             self._open.is_explicit, self._open.is_savepoint = True, not commits_now
         try:
@@ -440,16 +461,20 @@ class MigrationSupervisor:
             effects = schema.effects_of(statement.text)
             is_undoable = self.is_like_sqlite and changes.has_revision_writes
             changed = changes.revision_rows if is_undoable else changes.rows
-            changed |= effects.tables
+            tables = set(effects.tables)
             if self.keys.are_on:  # so their actions run
-                changed |= schema.orphaned_by(effects)
+                tables |= schema.orphaned_by(effects)
+                self.keys.warn_of_cascade()
             else:
                 yield from self.keys.before_change(schema, effects, is_write=is_write)
+            changed |= tables
+            if is_write and not self.tracker.is_own:
+                changes.written |= tables
         if self.keys.are_wanted and not (self.keys.are_on or self.tracker.is_own):
             yield from self.keys.parents.before_copy_or_drop(self.keys.read_schema, statement)
         if statement.kind in _CHANGES and not is_write:
-            changes.has_ddl = self._has_ddl_in_savepoint = True
-            changes.definitions.update(direct_effects(statement.text).tables)
+            self._has_ddl_in_savepoint = True
+            changes.note_ddl(statement.text)
             if statement.verb == "ALTER":
                 self.keys.parents.note_rename(statement.text)
             yield from self._forget_schema()
@@ -524,18 +549,21 @@ class MigrationSupervisor:
                 yield self._suspended.opening.text
             yield from _create_savepoints(self._suspended.savepoints)
 
-    def _commit(self, *, checks: bool = True) -> Steps[None]:
-        """Commit the open transaction, or roll it back and raise the reason."""
+    def _commit(self, *, checks: bool = True, reason: str | None = None) -> Steps[None]:
+        """Commit the open transaction, or roll it back and raise the cause.
+
+        `reason`: what a revision does, if it has not asked for the commit.
+        """
         # A revision that has switched keys off may break them for a while, and a warning can wait.
-        can_wait = self.progress.current is not None and not (
-            self.keys.are_enforced and self.keys.are_wanted
-        )
+        can_wait = self.progress.current is not None and not self.keys.are_required
         try:
             yield from self.keys.before_commit(checks_orphans=checks and not can_wait)
             if self.tracker.kept and not self.tracker.is_shared:
                 yield from self.tracker.resume()
             if self._lock is not None and self._open.serial is not None:
                 yield from self._lock.renew()
+            if self.progress.current is not None and self.progress.first_commit is None:
+                yield from self._note_first_commit(reason or "commits")
             yield "COMMIT"
         except Error as error:
             self.progress.is_commit_unknown |= error.is_ambiguous
@@ -544,6 +572,8 @@ class MigrationSupervisor:
             yield from self.after_end()
             raise
         vacuum, self._open.must_be_kept, self.has_committed = self._open.vacuum, False, True
+        self.has_own_commit |= reason is None
+        self._last_lock = None
         self.progress.committed()
         yield from self._sync_state()
         if vacuum is not None:
@@ -551,6 +581,23 @@ class MigrationSupervisor:
                 yield vacuum
             except Error as error:
                 log.warning("the migration is committed, but its VACUUM failed: %s", error.details)
+
+    def _note_first_commit(self, reason: str) -> Steps[None]:
+        """Read the time while the run has the write lock, so that it follows all other commits."""
+        yield _CLOCK_RESOLUTION
+        ((now, *_),) = yield _NOW
+        self.progress.first_commit = FirstCommit(now, f"'{self.progress.current}' {reason}")
+
+    def mark_end(self) -> Steps[None]:
+        """Set the savepoint that `discard_after_end` goes back to."""
+        if self._transaction.is_open and not self._transaction.savepoints:
+            yield f"SAVEPOINT {_SAVEPOINT}"
+
+    def discard_after_end(self) -> Steps[None]:
+        """Undo what the program has written since `mark_end`."""
+        if self._has_savepoint:
+            yield f"ROLLBACK TO {_SAVEPOINT}"
+            yield from self._forget_schema(after_rollback=True)
 
     def _sync_state(self) -> Steps[None]:
         """Reset the state if the transaction has ended; an unrecorded end is a rollback."""
@@ -590,8 +637,10 @@ class MigrationSupervisor:
         """Apply the program's `PRAGMA foreign_keys` as soon as no transaction is open."""
         self.keys.are_wanted = on
         yield from self.keys.parents.suspend()
-        if not self.is_running:
-            self.keys.are_enforced = self.keys.are_wanted
+        if self.is_running:
+            self.keys.note_pragma(is_ignored_by_sqlite=self.uncommitted.has_revision_writes)
+        else:
+            self.keys.are_enforced = on
         yield from self._sync_state()
 
 

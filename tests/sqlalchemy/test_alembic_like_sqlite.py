@@ -74,6 +74,11 @@ def writes(op):
         second.exec_driver_sql("INSERT INTO items VALUES (?, 1)", [(2,), (3,)])
 
 
+def writes_key(op):
+    with op.get_bind().engine.begin() as second:
+        second.exec_driver_sql("INSERT INTO items (id) VALUES (2)")
+
+
 def writes_raw(op):
     with closing(op.get_bind().engine.raw_connection()) as second:
         second.cursor().execute("INSERT INTO items VALUES (2, 1)")
@@ -242,7 +247,7 @@ HISTORIES = {
     "read": [cents, lambda op: rows(op.get_bind().engine)],
     "early write": [writes, cents],
     "late write": [cents, writes],
-    "write after a batch": [steps(drops_prices, writes)],
+    "write after a batch": [steps(drops_prices, writes_key)],
     "commit": [notes, sql("COMMIT"), cents],
     "commit method": [notes, lambda op: op.get_bind().commit(), cents],
     "rollback": [cents, rolls_back],
@@ -250,29 +255,51 @@ HISTORIES = {
 }
 
 
+#: Where the run goes on, although it fails on a SQLite file: the rows that a real run leaves.
+BETTER_THAN_SQLITE = {
+    ("engine", "late write"): [(1, 500), (2, 1), (3, 1)],
+    ("engine", "write after a batch"): [(1,), (2,)],
+    ("engine", "rollback"): [(1, 500)],
+    ("option", "rollback"): [(1, 500)],
+    ("bare option", "rollback"): [(1, 500)],
+}
+
+
+def end_as_caller(engine, caller, revisions, end):
+    """Run revisions in a transaction of `caller`, and end it. Returns the result and the rows."""
+    options = {"transactional_ddl": True} if "option" in caller else {}
+    try:
+        with engine.begin() if caller == "engine" else engine.connect() as connection:
+            if caller == "ddl":
+                connection.exec_driver_sql(f"CREATE TABLE before_{end} (n)")
+            context = configure(connection, revisions, **options)
+            with nullcontext() if "bare" in caller else context.begin_transaction():
+                context.run_migrations()
+                getattr(connection, end)()
+    except (CommandError, sa.exc.SQLAlchemyError) as error:
+        end = "too late" if "could not undo" in str(error) else "failed"
+    return end, rows(engine), rows(engine, "other")
+
+
 @blocking
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("caller", ["engine", "ddl", "option", "bare option"])
 def test_a_callers_rollback_and_commit_leave_the_rows_of_sqlite(db, tmp_path, caller, history):
-    def outcome(engine, end):
-        options = {"transactional_ddl": True} if "option" in caller else {}
-        try:
-            with engine.begin() if caller == "engine" else engine.connect() as connection:
-                if caller == "ddl":
-                    connection.exec_driver_sql(f"CREATE TABLE before_{end} (n)")
-                context = configure(connection, HISTORIES[history], **options)
-                with nullcontext() if "bare" in caller else context.begin_transaction():
-                    context.run_migrations()
-                    getattr(connection, end)()
-        except (CommandError, sa.exc.SQLAlchemyError):
-            end = "failed"
-        return end, rows(engine), rows(engine, "other")
+    revisions = HISTORIES[history]
+    if (caller, history) in BETTER_THAN_SQLITE:
+        wanted = "commit", BETTER_THAN_SQLITE[caller, history], []
+        assert end_as_caller(db, caller, revisions, "commit") == wanted
+        return
 
     url = f"sqlite:///{tmp_path}/plain?timeout=0"
     plain = filled(sa.create_engine(url, poolclass=sa.NullPool))
-    assert outcome(db, "rollback") == outcome(plain, "rollback")
+    end, *tables = end_as_caller(plain, caller, revisions, "rollback")
+    if end == "rollback" and tables != [[(1, 5)], []]:
+        end = "too late"  # which SQLite does not say
+    assert end_as_caller(db, caller, revisions, "rollback") == (end, *tables)
     if history != "commit":  # SQLite refuses a COMMIT as the first statement
-        assert outcome(db, "commit") == outcome(plain, "commit")
+        ours, theirs = (end_as_caller(each, caller, revisions, "commit") for each in (db, plain))
+        assert ours == theirs
 
 
 def in_block(*functions):
@@ -349,14 +376,17 @@ def test_with_autocommit_false_a_release_is_no_commit(db, make_engine):
 
 
 @blocking
-def test_an_answer_that_misses_a_temporary_table_has_a_hint(db):
+def test_a_read_with_a_temporary_table_gets_a_commit_or_a_hint(db):
     with db.connect() as second:
         second.exec_driver_sql("CREATE TEMP TABLE mine (n)")
         second.commit()
-        query = sa.text("SELECT * FROM items, mine")
+        query = sa.text("SELECT stars, n FROM items, mine")
+        revision = steps(adds_stars, notes, lambda _: second.execute(query).all())
         with pytest.raises(sa.exc.OperationalError) as caught:
-            run(db, steps(adds_stars, notes, lambda _: second.execute(query)))
-    assert "TEMP tables on op.get_bind()" in caught.value.orig.hint
+            run(db, revision, transactional_ddl=True)
+        assert "TEMP tables on op.get_bind()" in caught.value.orig.hint
+        run(db, revision)
+    assert rows(db) == [(1, 5, None)]
 
 
 @blocking
@@ -367,19 +397,47 @@ def test_an_answer_with_other_rows_than_on_sqlite_is_logged(db, caplog):
 
 
 @blocking
-@pytest.mark.parametrize("remedy", ["block", "option"])
+@pytest.mark.parametrize("remedy", ["no option", "strict_migrations"])
 def test_a_raw_connection_that_misses_a_column_has_a_hint(db, make_engine, remedy):
-    def read(op):
-        reads_raw(op, "stars")
-
+    revision = steps(adds_stars, cents, lambda op: reads_raw(op, "stars"))
     with pytest.raises(dqlite_dbapi.OperationalError, match="no such column") as caught:
-        run(db, steps(adds_stars, cents, read))
+        run(db, revision, transactional_ddl=True)
     assert "autocommit_block()" in caught.value.hint
-    if remedy == "block":
-        run(db, steps(adds_stars, cents, in_block(read)))
+    if remedy == "no option":
+        run(db, revision)
     else:
-        run(make_engine("&strict_migrations=false"), steps(adds_stars, cents, read))
+        run(make_engine("&strict_migrations=false"), revision, transactional_ddl=True)
     assert rows(db) == [(1, 500, None)]
+
+
+def test_a_raw_connection_is_not_supervised_after_its_return(db):
+    run(db, steps(cents, writes_raw))
+    with closing(db.raw_connection()) as first, closing(db.raw_connection()) as second:
+        assert (first.executor.supervisor, second.executor.supervisor) == (None, None)
+
+
+@pytest.mark.parametrize("first", [adds_stars, cents])
+def test_a_second_connection_may_begin_and_read_before_it_writes(db, make_engine, first):
+    app = make_engine("&busy_timeout=0.05")
+    begin_by_oneself(app)
+
+    def revision(_):
+        with app.begin() as second, second.begin_nested():
+            assert second.exec_driver_sql("SELECT * FROM other").all() == []
+            second.exec_driver_sql("INSERT INTO other VALUES (1)")
+
+    run(db, steps(first, revision))
+    assert rows(db, "other") == [(1,)]
+
+
+def test_a_read_after_ddl_and_a_write_misses_the_write_as_on_sqlite(db):
+    def adds_ten(op):
+        with db.connect() as second:
+            price = second.scalar(sa.text("SELECT price FROM prices"))
+        op.execute(f"UPDATE items SET price = {price + 10}")
+
+    run(db, steps(adds_stars, adds_ten, adds_ten))
+    assert rows(db) == [(1, 15, None)]
 
 
 def test_a_read_does_not_commit_the_rows_of_a_revision_that_fails(db):
@@ -391,23 +449,33 @@ def test_a_read_does_not_commit_the_rows_of_a_revision_that_fails(db):
     assert rows(db) == [(1, 510, None)]
 
 
-@blocking
 @pytest.mark.parametrize("revision", [writes, writes_raw])
-def test_a_commit_of_a_revisions_rows_needs_the_operators_consent(db, make_engine, revision):
-    with pytest.raises(CommandError, match=r"can still roll back.*strict_migrations=false"):
-        run(db, cents, steps(notes, revision))
-    lenient = make_engine("&strict_migrations=false")
-    with pytest.raises(CommandError, match=r"engine\.connect\(\)"), lenient.begin() as connection:
-        run_revisions(connection, [cents, writes])
-    run(lenient, cents, steps(notes, revision))
+def test_a_second_connection_may_write_after_the_revision_has(db, revision):
+    run(db, steps(cents, revision))
     assert rows(db)[:2] == [(1, 500), (2, 1)]
 
 
 @blocking
-def test_an_impl_class_can_ask_for_one_transaction(db, monkeypatch):
+def test_a_commit_of_rows_in_one_transaction_needs_the_operators_consent(db, make_engine):
+    with pytest.raises(CommandError, match=r"can still roll back.*transactional_ddl=True"):
+        run(db, cents, writes, transactional_ddl=True)
+    lenient = make_engine("&strict_migrations=false")
+    with lenient.connect() as connection:
+        connection.begin()
+        with pytest.raises(CommandError, match=r"engine\.connect\(\)"):
+            run_revisions(connection, [cents, writes])
+    run(lenient, cents, writes, transactional_ddl=True)
+    assert rows(db)[:2] == [(1, 500), (2, 1)]
+
+
+@blocking
+def test_an_impl_class_with_one_transaction_commits_only_for_a_write(db, monkeypatch):
     monkeypatch.setattr("alembic.ddl.sqlite.SQLiteImpl.transactional_ddl", True)
-    with pytest.raises(CommandError, match="can still roll back"):
-        run(db, cents, writes)
+    with pytest.raises(ZeroDivisionError):
+        run(db, cents, reads, fails)
+    assert rows(db) == [(1, 5)]
+    run(db, cents, writes)
+    assert rows(db)[:2] == [(1, 500), (2, 1)]
 
 
 @blocking

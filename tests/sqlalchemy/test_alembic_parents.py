@@ -221,8 +221,41 @@ def test_each_hint_works(db, first, admins):
     assert [who for who, name in grants(db) if name == "admin"] == admins
 
 
-def test_the_pragma_ends_with_its_revision(db):
+def test_a_delete_cascades_with_a_warning_after_an_earlier_off(db, own_log):
     migrate(db, "PRAGMA foreign_keys = OFF", delete_in_block, ADMIN)
+    assert grants(db) == BEFORE[:1]
+    assert "an earlier revision has switched foreign keys off" in own_log.text
+
+
+def in_block(text):
+    def revision(op):
+        with op.get_context().autocommit_block():
+            for sql in split(text):
+                op.execute(sql)
+
+    return revision
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"{NEW}; INSERT INTO new SELECT * FROM roles; {REPLACE_TABLE}",
+        "REPLACE INTO roles VALUES (2, 'guest', 1)",
+        f"DELETE FROM roles; {STAFF}; {GUEST}",
+    ],
+)
+def test_children_outlast_a_replaced_parent_after_an_earlier_off(db, text):
+    migrate(db, "PRAGMA foreign_keys = OFF", in_block(text))
+    assert grants(db) == BEFORE
+
+
+def test_replace_may_rename_a_parent_after_an_earlier_off(db):
+    migrate(db, "PRAGMA foreign_keys = OFF", "REPLACE INTO roles VALUES (2, 'visitor', NULL)")
+    assert grants(db)[1:] == [(11, "visitor"), (12, "visitor")]
+
+
+def test_a_delete_cascades_after_an_earlier_on(db, make_engine):
+    migrate(make_engine("&foreign_keys=false"), "PRAGMA foreign_keys = ON", delete_in_block, ADMIN)
     assert grants(db) == BEFORE[:1]
 
 

@@ -404,7 +404,8 @@ def test_a_revision_that_commits_a_dry_run_is_named(db, own_log, revision):
         context = configure(connection, [table("a"), revision, table("b")])
         connection.begin()
         context.run_migrations()
-        connection.rollback()
+        with pytest.raises(CommandError, match=r"could not undo.*'upgrade 1 -> 2' commits"):
+            connection.rollback()
     assert stored(db) == ("3", {"a": 2, "b": 0})
     (message,) = own_log.messages
     assert "a rollback cannot undo" in message
@@ -643,9 +644,13 @@ def test_an_error_of_a_second_connection_names_its_cause(make_engine, sql):
         run(db, table("a"), table("b"), use_session(db, sql))
 
 
-def test_an_error_of_the_runs_own_connection_does_not(db):
-    with pytest.raises(sa.exc.OperationalError) as caught:
-        run(db, lambda op: op.execute("SELECT * FROM nothing"))
+@pytest.mark.parametrize(
+    "revision",
+    [lambda op: op.execute("SELECT * FROM missing"), lambda op: op.drop_column("a", "missing")],
+)
+def test_an_error_of_the_runs_own_connection_does_not(db, revision):
+    with pytest.raises(sa.exc.OperationalError, match="no such") as caught:
+        run(db, table("a"), revision)
     assert "second connection" not in str(caught.value) + caught.value.orig.details
 
 

@@ -1,0 +1,111 @@
+"""The subclasses of SQLAlchemy's `Connection` and `RootTransaction` that a dqlite engine uses.
+
+They report what SQLAlchemy's events do not: who has begun a transaction, and a call of
+`rollback()` on one that has already ended.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Protocol
+
+from sqlalchemy import engine
+
+from dqlite_dbapi import Error
+
+from .pool_return import needs_rollback
+
+
+class Migration(Protocol):
+    """A finished migration run whose transaction the program has yet to end."""
+
+    def roll_back(self) -> None:
+        """Roll back in place of the transaction; raises an error if a part is already stored."""
+
+    def warn_if_stored(self) -> None:
+        """Log what a rollback has left stored, where an exception would hide another one."""
+
+
+class Transaction(engine.RootTransaction):
+    """SQLAlchemy's transaction, whose rollback tells if it could not undo a migration."""
+
+    __slots__ = ("is_autobegun", "migration")
+
+    def __init__(self, connection: engine.Connection) -> None:
+        self.is_autobegun = False  #: whether a statement has begun it, and not `begin()`
+        self.migration: Migration | None = None
+        super().__init__(connection)
+
+    def commit(self) -> None:
+        """Commit."""
+        self.migration = None
+        super().commit()
+
+    def rollback(self) -> None:
+        """Roll back. Raises Alembic's `CommandError` if a migration in it has committed."""
+        if migration := self._take_migration():
+            migration.roll_back()
+        else:
+            super().rollback()
+
+    def close(self) -> None:
+        """End the transaction without a commit."""
+        migration = self._take_migration()
+        super().close()
+        if migration is not None:
+            migration.warn_if_stored()
+
+    def __exit__(self, type_: Any, value: Any, traceback: Any) -> None:
+        migration = self._take_migration()
+        super().__exit__(type_, value, traceback)
+        if migration is not None and type_ is not None:
+            migration.warn_if_stored()
+
+    def _take_migration(self) -> Migration | None:
+        migration = self.migration
+        self.migration = None
+        return migration
+
+
+class Connection(engine.Connection):
+    """SQLAlchemy's connection, which also rolls back if a listener for `commit` raises.
+
+    SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
+    """
+
+    #: The transaction of the last migration, if a revision has ended it and no other has begun.
+    ended_by_migration: Transaction | None = None
+
+    def begin(self) -> engine.RootTransaction:
+        """Begin a transaction."""
+        if self.get_transaction() is not None:
+            return super().begin()  # which raises an error
+        self.ended_by_migration = None
+        return Transaction(self)
+
+    def commit(self) -> None:
+        """Commit the transaction, if there is one."""
+        self.ended_by_migration = None
+        super().commit()
+
+    def rollback(self) -> None:
+        """Roll back. Raises Alembic's `CommandError` if that should undo a committed migration."""
+        ended = self.ended_by_migration
+        if ended is not None and ended.migration is not None:
+            ended.rollback()
+        else:
+            super().rollback()
+
+    def _autobegin(self) -> None:
+        super()._autobegin()
+        if isinstance(transaction := self.get_transaction(), Transaction):
+            transaction.is_autobegun = True
+
+    def _commit_impl(self) -> None:
+        try:
+            super()._commit_impl()
+        except BaseException:
+            if not (self.closed or self.invalidated) and needs_rollback(self.connection):
+                with suppress(Error):  # the first error is the one to show
+                    self.connection.rollback()
+            raise
