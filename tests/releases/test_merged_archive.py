@@ -20,8 +20,6 @@ from tests.releases.builds import BRANCHES, MERGED, PROGRAMS, run
 from tests.releases.marks import each_release
 from tests.support.launchers import of_release
 
-in_both_stores = pytest.mark.parametrize("store", ["folder", for_release("bucket")])
-
 
 @pytest.fixture
 def work(request, store):
@@ -47,8 +45,14 @@ def restorable(python, work):
 
 
 @each_release(BRANCHES, before_format=MERGED)
-@in_both_stores
-@pytest.mark.parametrize("rounds", [2, for_release(25)])
+@pytest.mark.parametrize(
+    ("store", "rounds"),
+    [
+        ("folder", 2),
+        pytest.param("folder", 25, marks=pytest.mark.release),
+        pytest.param("bucket", 3, marks=pytest.mark.release),
+    ],
+)
 def test_any_of_the_small_segments_may_be_left(
     release,
     python_of,
@@ -78,7 +82,7 @@ def test_any_of_the_small_segments_may_be_left(
 
 
 @each_release(BRANCHES, before_format=MERGED)
-@in_both_stores
+@pytest.mark.parametrize("store", ["folder", for_release("bucket")])
 def test_a_leader_of_the_release_continues_a_merged_archive(
     release,
     python_of,

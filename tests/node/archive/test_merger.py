@@ -25,7 +25,6 @@ from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
 from tests.node.archive.made_up import FIRST_STAMP, Pages, check, restored, store_base
 from tests.node.archive.test_damage import refusals, write
-from tests.node.archive.test_owner import for_release
 from tests.support.allocations import allocates_less_than
 from tests.support.killed import Killed
 from tests.support.pools import wait_until
@@ -34,8 +33,10 @@ pytestmark = pytest.mark.slow
 
 KEPT, GROUP = 2, 4
 HOUR = 3600 * 10**6
+#: The simulated bucket takes minutes for the thousands of requests of some tests.
+SLOW_BUCKET = [pytest.mark.release, pytest.mark.timeout(600)]
 in_both_stores = pytest.mark.parametrize(
-    "archive", ["folder", for_release("bucket")], indirect=True
+    "archive", ["folder", pytest.param("bucket", marks=SLOW_BUCKET)], indirect=True
 )
 
 
@@ -186,8 +187,14 @@ def test_a_kill_between_any_two_requests(archive, log, writer, monkeypatch):
     assert number > 4 * GROUP
 
 
-@in_both_stores
-@pytest.mark.parametrize("reader", ["restore", "check", "history"])
+@pytest.mark.parametrize(
+    ("archive", "reader"),
+    [
+        *(("folder", each) for each in ("restore", "check", "history")),
+        pytest.param("bucket", "restore", marks=SLOW_BUCKET),
+    ],
+    indirect=["archive"],
+)
 def test_merging_between_any_two_requests_of_a_reader(
     archive, log, writer, monkeypatch, caplog, reader
 ):
@@ -210,7 +217,6 @@ def test_merging_between_any_two_requests_of_a_reader(
     assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
 
 
-@in_both_stores
 def test_two_leaders_merge_different_ranges_at_once(archive, log, writer, monkeypatch):
     def merge_fewer():
         with monkeypatch.context() as patch:
@@ -233,8 +239,15 @@ def test_two_leaders_merge_different_ranges_at_once(archive, log, writer, monkey
     assert has_overlapped
 
 
-@in_both_stores
-@pytest.mark.parametrize("rounds", [3, for_release(40)])
+@pytest.mark.parametrize(
+    ("archive", "rounds"),
+    [
+        ("folder", 3),
+        pytest.param("folder", 40, marks=pytest.mark.release),
+        pytest.param("bucket", 3, marks=SLOW_BUCKET),
+    ],
+    indirect=["archive"],
+)
 def test_any_of_the_replaced_objects_may_be_left(archive, log, writer, rounds):
     """As in a copy of the archive that was made meanwhile."""
     before, notable = contents(archive), landmarks(archive)

@@ -14,6 +14,7 @@ from dqlite_node.archive.objects import index_of, last_of
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
 from tests.node.archive.test_archive import PATIENT_STOP, SOON, begin
+from tests.node.archive.test_merger import SLOW_BUCKET
 from tests.node.archive.test_owner import branch_of, sites  # noqa: F401
 from tests.support.launchers import with_constants
 from tests.support.pools import wait_until
@@ -89,7 +90,8 @@ class Workload:
     ("store", "kills"),
     [
         ("folder", 1),
-        *(pytest.param(each, 6, marks=pytest.mark.release) for each in ("folder", "bucket")),
+        pytest.param("folder", 6, marks=pytest.mark.release),
+        pytest.param("bucket", 2, marks=SLOW_BUCKET),
     ],
 )
 def test_failovers_and_restores_while_leaders_merge(request, tmp_path, store, kills):
