@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.faults.lanes import in_lanes
 from tests.faults.life.judge import EXACT, REFUSED, WARNED, WRONG
-from tests.faults.life.life import Result, live
+from tests.faults.life.life import MERGED, Result, live
 from tests.faults.life.plans import FAULTS, KINDS, STEPS_IN_ROUND, Plan, quick
 from tests.support.privileges import has_privileges
 
@@ -29,9 +29,14 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=seed, help="of the first life")
     parser.add_argument("--fault", action="append", default=[], choices=list(FAULTS), metavar="F")
     parser.add_argument("--upgrade", action="store_true", help="begin with the last release")
+    parser.add_argument(
+        "--latency", type=int, default=0, metavar="MS", help="use a bucket with such slow requests"
+    )
     parser.add_argument("--lanes", type=int, default=4, help="lives at a time")
     parser.add_argument("--report", type=Path, metavar="DIR", help="for logs, and kept files")
     given = parser.parse_args()
+    if given.latency < 0:
+        parser.error(f"--latency is {given.latency}, but must not be negative")
     if not has_privileges():
         parser.error("network namespaces and mounts need root rights")
     return given
@@ -65,7 +70,7 @@ def main() -> int:
     given, started = _arguments(), time.monotonic()
     report = (given.report or Path(tempfile.mkdtemp(prefix="life-report-"))).absolute()
     report.mkdir(parents=True, exist_ok=True)
-    plans = _plans(given, report)
+    plans = [each._replace(latency_ms=given.latency) for each in _plans(given, report)]
     print(f"seeds {plans[0].seed} to {plans[-1].seed}; logs: {report}", flush=True)
     counts, faults, failed = Counter[str](), Counter[str](), []
     for result in in_lanes(live, plans, given.lanes):
@@ -77,6 +82,9 @@ def main() -> int:
     print(*(f"{count:6} {name}" for name, count in sorted(counts.items())), sep="\n")
     verdict = f"findings with the seeds {failed}" if failed else "no findings"
     print(f"\n{_outcomes(counts)}; {verdict}; {time.monotonic() - started:.0f} s")
+    if given.quick and not failed and not counts[MERGED]:
+        print("FINDING no leader has merged segments")
+        return 1
     return 1 if failed else 0
 
 

@@ -22,14 +22,17 @@ ENVIRONMENT = {
 LOCATION = "s3://backups/life"
 ABSENT, SLOW, UNRELIABLE = "absent", "slow", "unreliable"
 _FOLDER = "life/"
+_TIME = "2026-01-01T00:00:00Z"
 _PAGE = 50  #: names in one answer to a listing
 
 
 class Bucket:
     """The objects, and the `trouble` that all servers have with them."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, latency: float) -> None:
+        """`latency`: seconds that each request takes, half of them before it is carried out."""
         self._folder = folder
+        self.latency = latency
         self.objects = FolderStore(folder)
         self.trouble = ""
         self.chance = Random(seed)
@@ -43,11 +46,11 @@ class Bucket:
             return "".join(form.format(query["prefix"], each) for each in found)
         after = query.get("continuation-token") or query.get("start-after", "")
         prefix, after = (each.removeprefix(_FOLDER) for each in (query["prefix"], after))
-        names = [_FOLDER + each for each in self.objects.names(prefix, after, _PAGE)]
-        form = "<Contents><Key>{}</Key><Size>1</Size><LastModified>{}</LastModified></Contents>"
-        listed = "".join(form.format(name, "2026-01-01T00:00:00Z") for name in names)
-        if len(names) == _PAGE:
-            listed += f"<NextContinuationToken>{names[-1]}</NextContinuationToken>"
+        sizes = self.objects.sizes(prefix, after, _PAGE)
+        form = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>{}</LastModified></Contents>"
+        listed = "".join(form.format(_FOLDER + name, size, _TIME) for name, size in sizes.items())
+        if len(sizes) == _PAGE:
+            listed += f"<NextContinuationToken>{_FOLDER}{max(sizes)}</NextContinuationToken>"
         return listed
 
 
@@ -72,6 +75,7 @@ class _Handler(BaseHTTPRequestHandler):
     def _serve(self) -> None:
         bucket, size = self.server.bucket, int(self.headers.get("Content-Length", 0))
         content = self.rfile.read(size)
+        time.sleep(bucket.latency / 2)
         trouble, luck = bucket.trouble, bucket.chance.random()
         is_unreliable = trouble == UNRELIABLE and self.command == "PUT"
         time.sleep(luck if trouble == SLOW and self.command == "PUT" else 0)
@@ -105,6 +109,7 @@ class _Handler(BaseHTTPRequestHandler):
         return (404, _error("NoSuchKey")) if stored is None else (200, stored)
 
     def _answer(self, status: int, content: bytes) -> None:
+        time.sleep(self.server.bucket.latency / 2)
         self.send_response(status)
         self.send_header("ETag", '"1"')
         self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")

@@ -13,7 +13,7 @@ from tests.faults.life import bucket
 from tests.faults.life.application import patiently
 from tests.faults.life.causes import Causes
 from tests.faults.life.files import Damage, damage, kinds_in
-from tests.faults.life.site import Site
+from tests.faults.life.site import MERGING, Site
 from tests.faults.matrix.faults import Fault
 from tests.faults.matrix.rig import Host
 from tests.faults.small import SMALL_PARTS
@@ -51,12 +51,13 @@ class Upgrade(SiteFault):
     """One more member of the last release is replaced by one of this code, and leads."""
 
     name = "upgrade"
+    launcher = (*SMALL_PARTS, *MERGING)
     hold = (0.0, 0.5)
 
     def inflict(self) -> str:
-        self._host = self.chance.choice([e for e in self.rig.hosts if e.launcher != SMALL_PARTS])
+        self._host = self.chance.choice([e for e in self.rig.hosts if e.launcher != self.launcher])
         self._host.stop()
-        self._host.launcher = SMALL_PARTS
+        self._host.launcher = self.launcher
         return f"{self.name}: {self._host.address}"
 
     def settle(self) -> None:

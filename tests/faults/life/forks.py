@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
 from dqlite_dbapi.options import split_address
 from tests.faults.life.application import NAMES, TICKS
@@ -14,7 +15,10 @@ from tests.faults.matrix.rig import Host
 
 
 class _WhileStopped(SecondCluster, Disaster):
-    """Production gets a branch, which has to have its commits before and after the choice."""
+    """Production gets a branch. Once that is kept, the archive's name means it, for all times.
+
+    So the judge gets the moments of the fork like any others.
+    """
 
     def run_copy(self) -> bool:
         """Make the copy, run it and end it; return whether it has written."""
@@ -24,6 +28,8 @@ class _WhileStopped(SecondCluster, Disaster):
         self.site.wait_archived()
         self.rig.together(self.chance.choice([Host.stop, Host.kill]), self.rig.present)
         self._is_forked = self.run_copy()
+        self.site.model.note()
+        self._after_copy = self.site.model.moments.pop()  # production's branch begins later
         return f"{self.name}: it {'writes' if self._is_forked else 'only starts'}"
 
     def settle(self) -> None:
@@ -36,14 +42,39 @@ class _WhileStopped(SecondCluster, Disaster):
             branch, _ = self.branch_of_production()
             self._compare(branch, first, last.as_now)
             self.keep_production()
+            self.site.wait_archived()  # the main line's new generation needs its first base
             self._compare(branch, last)
+            self._compare(self.site.archive, first, last.as_now)
+            self._check_closed(branch)
+            self._check_given_up()
         super().settle()
 
     def _commit(self) -> Moment:
-        """Return a moment that only the branch has, and that the judge therefore does not get."""
+        """Return a moment that only the branch has."""
         self.site.application.small(self.chance.choice(NAMES), self.chance)
         self.site.commit_to_archive(self.chance)
-        return self.site.model.moments.pop()
+        return self.site.model.moments[-1]
+
+    def _check_closed(self, branch: Source) -> None:
+        """`now` must not give the branch's last rows, since the main line has newer ones."""
+        newest = self._commit().as_now
+        found, refusal, _ = branch.restore(TICKS, newest)
+        assert refusal or found == newest.contents[TICKS], f"{branch.url} gives old rows for now"
+
+    def _check_given_up(self) -> None:
+        """The copy's rows come from the name of its branch, and never from that of the archive."""
+        archive, moment = self.site.archive, self._after_copy
+        own = moment.contents[TICKS]
+        found, refusal, _ = archive.restore(TICKS, moment)
+        is_excused = "does not reach back" in refusal or self.causes.is_expired(moment)
+        assert is_excused if refusal else found == own, f"{archive.url}, {moment}: {refusal}"
+
+        main_line = replace(archive, url=f"{archive.url}/branch-0")
+        found, refusal, _ = main_line.restore(TICKS, moment)
+        if refusal:
+            assert self.causes.is_expired(moment), f"{main_line.url}, {moment}: {refusal}"
+        else:
+            assert "of_second_cluster" in (found or ""), f"{main_line.url} lacks the copy's table"
 
     def _compare(self, branch: Source, *moments: Moment) -> None:
         for moment in moments:

@@ -21,7 +21,7 @@ from tests.faults.life.disasters import Disaster
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.judge import Judge
 from tests.faults.life.plans import KINDS, STEPS_IN_ROUND, Plan, is_possible
-from tests.faults.life.site import Setup, Site, running_site
+from tests.faults.life.site import Site, running_site
 from tests.faults.matrix.faults import Fault
 from tests.faults.messages import ALARM, EXIT, log_file, logged
 from tests.support.crashes import GAVE_UP, crashes
@@ -30,6 +30,7 @@ from tests.support.crashes import GAVE_UP, crashes
 NEVER = "Traceback|unexpected error|another cluster writes"
 NOT_WITHOUT_DAMAGE = f"{ALARM}|{EXIT}|cannot checkpoint|could not keep its history"
 _NO_BASE_YET = "which is being made unless"  #: no alarm, though it has the words of one
+MERGED = "merged segments seen in archives"
 _BESIDE = ("archive absent", "archive slow", "archive unreliable")  #: a fault of the matrix
 
 
@@ -46,7 +47,7 @@ class Result:
 
 def live(plan: Plan) -> Result:
     """Run a life until its first round with a finding; the report then keeps all its files."""
-    result, setup = Result(plan), Setup.of(plan.seed)
+    result, setup = Result(plan), plan.setup
     with (
         log_file(plan.report / f"{plan.seed}.log"),
         logged(COPIED, logging.INFO) as copied,
@@ -88,6 +89,7 @@ class Life:
         self._site, self._causes, self._result = site, causes, result
         self._seed = result.plan.seed
         self._judge = Judge(site, causes, result.counts, result.findings)
+        self._merged: set[Path] = set()
 
     def begin(self) -> None:
         """Write for the first time."""
@@ -100,7 +102,7 @@ class Life:
         faults = [self._fault(name, chance)]
         first = faults[0]
         if not isinstance(first, SiteFault) and chance.random() < 0.3:
-            possible = [each for each in _BESIDE if is_possible(each, self._seed)]
+            possible = [each for each in _BESIDE if is_possible(each, self._site.setup)]
             faults.append(self._fault(chance.choice(possible), chance))
         self._say(f"round: {' and '.join(each.name for each in faults)}")
         if isinstance(first, SiteFault):
@@ -175,6 +177,8 @@ class Life:
         self._site.application.small(TICKS, self._chance("last"))
         self._site.model.note()
         self._judge.check(self._chance("check"), reads_all=reads_all)
+        self._merged.update(self._site.store.folder.glob("[0-9]*/merged/[0-9]*"))
+        self._result.counts[MERGED] = len(self._merged)
 
     def _chance(self, purpose: str) -> Random:
         return Random(f"{self._seed} {self._result.counts['steps']} {purpose}")

@@ -19,7 +19,7 @@ from tests.faults.life.application import LEDGER, NAMES, TICKS, patiently
 from tests.faults.life.disasters import Restore
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.restores import FORKED, Source, command
-from tests.faults.life.site import DAY
+from tests.faults.life.site import DAY, MERGING
 from tests.faults.matrix.rig import PATIENCE, Host, Rig, running_rig
 from tests.support.pools import wait_until
 
@@ -41,7 +41,7 @@ class SecondCluster(SiteFault):
         """Give hosts that are down. In the block, this thread reaches only them and the archive."""
         options = self.rig.node_options
         with (
-            running_rig(self.folder, count=count, founders=0, port=port, **options) as rig,
+            running_rig(self.folder, MERGING, count=count, founders=0, port=port, **options) as rig,
             self.site.store.serving(rig),
             closing(rig),
         ):

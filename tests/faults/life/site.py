@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
@@ -20,17 +21,28 @@ from tests.faults.life.restores import Source
 from tests.faults.life.stores import ObjectStore, Volume
 from tests.faults.matrix.rig import CERTIFICATES, OPEN, PATIENCE, SECRET, Host, Rig, running_rig
 from tests.faults.small import MIB, SMALL_MEMORY, SMALL_PARTS
+from tests.support.launchers import with_constants
 from tests.support.pools import wait_until
 
 DAY = 86400.0
 DISK = 384 * MIB
+_MARGIN = 1.0  #: seconds in which the archive's writer notices that its member leads
 OPTIONS = {"kept_history": 24 * MIB, "archive_interval": 0.2, "network_latency_ms": 30}
+#: A launcher with which a leader merges the archive's segments every few steps.
+MERGING = with_constants(
+    {
+        "archive.merger.KEPT_SEGMENTS": 4,
+        "archive.merger.MAX_SEGMENTS": 8,
+        "archive.merger.TRUSTED_FOR": 0,
+    }
+)
 
 
 class Setup(NamedTuple):
     """How a cluster is run. `keep`: seconds for which its archive can be restored.
 
-    `security`: with `SECRET`, the application logs in as an ordinary user.
+    `security`: with `SECRET`, the application logs in as an ordinary user. `latency`: seconds for
+    each request to the bucket.
     """
 
     hosts: int = 3
@@ -38,6 +50,7 @@ class Setup(NamedTuple):
     security: str = SECRET
     encrypted: bool = False
     keep: float = DAY
+    latency: float = 0.0
 
     @classmethod
     def of(cls, seed: int) -> Setup:
@@ -71,10 +84,15 @@ class Site:
         self.model.note()
 
     def wait_archived(self) -> None:
-        """Wait until the leader says that the archive has all commits."""
+        """Wait until the leader says that the archive has all commits that came before this call.
+
+        With a slow store, it never has all while the application goes on writing.
+        """
         told: list[object] = []
+        leads_since: dict[str, float] = {}  # a new leader counts the archive's age from its start
 
         def is_complete() -> bool:
+            asked = time.monotonic()
             try:
                 with self.rig.client() as client:
                     health = client.health(5.0)
@@ -82,7 +100,13 @@ class Site:
                 told.append(error)
                 return False
             told.append(health.warnings)
-            return any(each.archive_age == 0 for each in health.members)
+            leader = next((e for e in health.members if e.archive_age is not None), None)
+            if leader is None or leader.address not in leads_since:
+                leads_since.clear()
+            if leader is None:
+                return False
+            since = leads_since.setdefault(leader.address, time.monotonic() + _MARGIN)
+            return leader.archive_age <= max(asked - since, 0)
 
         pause = self.rig.poll_interval
         wait_until(is_complete, PATIENCE, pause, lambda: f"the archive stays behind: {told[-1]}")
@@ -93,8 +117,9 @@ def running_site(
     folder: Path, setup: Setup, seed: int, launcher: tuple[str, ...] = ()
 ) -> Iterator[Site]:
     """Give a site whose cluster is well, in network namespaces that reach nothing else."""
-    (folder / "archive").mkdir(parents=True)
-    store = ObjectStore(folder / "archive", seed) if setup.bucket else Volume(folder / "archive")
+    place = folder / "archive"
+    place.mkdir(parents=True)
+    store = ObjectStore(place, seed, setup.latency) if setup.bucket else Volume(place)
     key = folder / "key"
     key.write_text(secrets.token_hex(32))
     archive = Source(store.location, str(key) if setup.encrypted else None)

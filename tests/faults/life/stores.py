@@ -35,9 +35,9 @@ class ObjectStore:
 
     location = bucket.LOCATION
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, latency: float) -> None:
         self.folder = folder
-        self._bucket = bucket.Bucket(folder, seed)
+        self._bucket = bucket.Bucket(folder, seed, latency)
 
     def set_trouble(self, trouble: str) -> None:
         """Let it have one of the troubles of `bucket`, or work for ""."""
