@@ -43,10 +43,11 @@ def recording(path: Path | str) -> Iterator[None]:
         note(math.ceil(len(removed) / _BATCH))
         remove(store, removed)
 
-    single = {name: once(getattr(FolderStore, name)) for name in ("create", "read", "folders")}
+    single = {name: once(getattr(FolderStore, name)) for name in ("read", "folders")}
     with (
         open(path, "ab", buffering=0) as file,
         patch.multiple(FolderStore, names=listing, remove=removal, **single),
+        patch.object(FolderStore, "create", once(FolderStore.create)),  # a keyword of `multiple`
     ):
         yield
 
