@@ -50,10 +50,8 @@ class Transaction(engine.RootTransaction):
 
     def close(self) -> None:
         """End the transaction without a commit."""
-        migration = self._take_migration()
+        self.migration = None
         super().close()
-        if migration is not None:
-            migration.warn_if_stored()
 
     def __exit__(self, type_: Any, value: Any, traceback: Any) -> None:
         migration = self._take_migration()

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet, finalize, ref
+from weakref import WeakSet
 
 from sqlalchemy import event
 
@@ -24,13 +24,12 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import Connection, Transaction
 
     from ..active_migrations import ActiveRun
-    from .transaction_control import MigrationSupervisor
 
 #: The watched connections whose last transaction was begun by `begin()` or a BEGIN statement.
 _begun_explicitly: WeakSet[Connection] = WeakSet()
 #: The transactions that Alembic would have ended, had they not been left to the caller.
 _left_to_caller: WeakSet[Transaction] = WeakSet()
-#: Those of them around a `context.begin_transaction()`, which asks for a commit.
+#: The transactions that are committed unless the program rolls them back.
 _to_commit: WeakSet[Transaction] = WeakSet()
 _BEGIN = re.compile(r"\s*BEGIN\b", re.IGNORECASE)
 
@@ -78,51 +77,36 @@ def committing_on_close(connection: Connection) -> Iterator[None]:
     Alembic would commit at the end of the block, and an env.py may rely on that. So the commit
     still comes if the connection is closed with neither a commit nor a rollback, nor an error.
     """
-    outer_error = sys.exc_info()[1]
     transaction = connection.get_transaction()
     yield
     if transaction is not None and transaction.is_active:
-        _commit_on_close(connection, outer_error)
+        commit_on_close(connection)
 
 
-def complete_on_close(connection: Connection, supervisor: MigrationSupervisor) -> None:
-    """Commit a finished run when the connection is closed or the program ends, unless rolled back.
+def commit_on_close(connection: Connection) -> None:
+    """Commit the open transaction if the connection is closed in it, and without an error."""
+    transaction = connection.get_transaction()
+    outer_error = sys.exc_info()[1]
 
-    What the program writes after the run, and does not commit, is discarded as usual.
-    """
-    DriverConnection(connection).run_steps(supervisor.mark_end())
-    _commit_on_close(connection, sys.exc_info()[1])
-    if not connection.dialect.is_async:
-        finalize(connection, _commit_at_exit, ref(connection))
-
-
-def _commit_on_close(connection: Connection, outer_error: BaseException | None) -> None:
     def on_rollback(_: Connection) -> None:
         if internals.is_in_close() and sys.exc_info()[1] is outer_error:
             commit_if_deferred(connection)
 
-    transaction = connection.get_transaction()
     if transaction is not None and not connection.in_nested_transaction():
         _to_commit.add(transaction)
         event.listen(connection, "rollback", on_rollback, once=True)
 
 
-def _commit_at_exit(reference: ref[Connection]) -> None:
-    connection = reference()  # None if it was collected, and the pool has rolled it back
-    if connection is not None and not hasattr(sys, "last_value"):  # set by an uncaught exception
-        commit_if_deferred(connection)
-
-
-def commit_if_deferred(connection: Connection) -> None:
-    """Perform the commit that `committing_on_close` has deferred, if any."""
-    driver, is_deferred = DriverConnection(connection), connection.get_transaction() in _to_commit
-    if is_deferred and driver.is_usable and driver.raw.in_transaction:
-        log.info("env.py has not ended the transaction that it began, so it is committed")
-        supervisor = driver.raw.executor.supervisor
-        if supervisor is not None:
-            driver.run_steps(supervisor.discard_after_end())
-            supervisor.progress.is_completed_on_close = True
-        connection.connection.commit()
+def commit_if_deferred(connection: Connection) -> bool:
+    """Perform the commit that `commit_on_close` has deferred; False if there is none."""
+    driver = DriverConnection(connection)
+    transaction = connection.get_transaction()
+    if transaction not in _to_commit or not (driver.is_usable and driver.raw.in_transaction):
+        return False
+    _to_commit.discard(transaction)  # what the program writes later needs its own commit
+    log.info("env.py has not ended the migration's transaction, so it is committed")
+    connection.connection.commit()
+    return True
 
 
 @contextmanager

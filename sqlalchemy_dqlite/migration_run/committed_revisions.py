@@ -19,6 +19,10 @@ class Uncommitted:
     revision_rows: set[str] = field(default_factory=set)
     #: Those of both that INSERT, UPDATE or DELETE has changed, and not only DDL or a batch.
     written: set[str] = field(default_factory=set)
+    assigned: set[str] = field(default_factory=set)  #: the columns that an UPDATE has set
+    #: Those of `written` whose old rows a second connection has read; and a raw one.
+    missed: set[str] = field(default_factory=set)
+    missed_by_raw: set[str] = field(default_factory=set)
     definitions: set[str] = field(default_factory=set)
     #: Those of `definitions` that have changed in more than their `columns`.
     replaced: set[str] = field(default_factory=set)
@@ -74,7 +78,6 @@ class Progress:
         self.lost: list[str] = []  #: finished revisions that were rolled back
         self.is_commit_unknown = False
         self.first_commit: FirstCommit | None = None
-        self.is_completed_on_close = False  #: whether the rest was committed for the program
         self._last_stored: str | None = None
         self._has_current_written = False  # in the open transaction
         self._partly_stored: str | None = None

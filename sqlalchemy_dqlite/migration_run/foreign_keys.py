@@ -79,19 +79,25 @@ class ForeignKeyGuard:
             return self.are_wanted
         if statement.kind is not Kind.WRITE:
             return False
-        words = direct_effects(statement.text).words
-        if "REPLACE" in words or (statement.verb == "DELETE" and "WHERE" not in words):
+        if not (yield from self.read_schema()).may_cascade(statement.text):
             return False
-        return (yield from self.read_schema()).may_cascade(statement.text)
 
-    def warn_of_cascade(self) -> None:
-        """Before a write with keys on, warn if an earlier revision has switched them off."""
-        if self._inherited is False and not self._has_warned:
+        words = direct_effects(statement.text).words
+        is_emptying = statement.verb == "DELETE" and "WHERE" not in words
+        cascades = "REPLACE" not in words and not is_emptying
+        if cascades != self._inherited or is_emptying:
+            self._warn_of_cascade(runs=cascades)
+        return cascades
+
+    def _warn_of_cascade(self, *, runs: bool) -> None:
+        if not self._has_warned:
             self._has_warned = True
             log.warning(
-                "ON DELETE and ON UPDATE run for a statement of '%s', although an earlier revision"
-                " has switched foreign keys off: to prevent that, repeat PRAGMA foreign_keys=OFF",
+                "ON DELETE and ON UPDATE %s for a statement of '%s', after an earlier revision has"
+                " switched foreign keys %s: to choose, set PRAGMA foreign_keys in this revision",
+                "run" if runs else "do not run",
                 self._progress.current,
+                "on" if self._inherited else "off",
             )
 
     def read_schema(self) -> Steps[Schema]:

@@ -11,7 +11,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from alembic.util import CommandError
-from sqlalchemy import event, select
+from sqlalchemy import engine, event, select
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
 from dqlite_dbapi.core.statement_hooks import Steps
@@ -98,7 +98,7 @@ class Run:
                 with self._info.registered():
                     run_migrations()
             self._finish()
-            FinishedRun(self._connection, self._callers_transaction, supervisor.progress).watch()
+            self._watch_rollback(self._callers_transaction)
         except BaseException as error:
             self._fail(error)
             raise
@@ -255,10 +255,11 @@ class Run:
         else:
             defers_commit = is_callers and not is_partly_stored
         if defers_commit:
-            if self._may_never_be_committed(is_callers=is_callers):
-                callers_transaction.complete_on_close(self._connection, supervisor)
+            completes = self._may_never_be_committed(is_callers=is_callers)
+            if completes:
+                callers_transaction.commit_on_close(self._connection)
             internals.replace_own_transaction(self._context, transaction)
-            self._require_commit()
+            self._require_commit(completes=completes)
             return
         if not is_callers:
             self._connection.commit()
@@ -281,8 +282,29 @@ class Run:
         # After `begin()`, the end of the transaction is up to the program.
         return self._is_autobegun and (supervisor.has_committed or not is_callers)
 
-    def _require_commit(self) -> None:
-        """Fail the command if env.py ends, and the revisions are lost because it did not commit."""
+    def _watch_rollback(self, transaction: engine.Transaction | None) -> None:
+        """Have a rollback of `transaction`, or of the open one, tell if it cannot undo the run."""
+        supervisor = self._supervisor
+        if not supervisor.is_autocommit:
+            FinishedRun(self._connection, transaction, supervisor.progress).watch()
+
+    def _complete(self) -> None:
+        """Commit the run for a program that relies on that, unless env.py has rolled it back."""
+        connection = self._connection
+        transaction = connection.get_transaction()
+        if internals.is_in_with(connection):
+            return
+        if not callers_transaction.commit_if_deferred(connection):
+            return
+        if transaction is not self._callers_transaction:
+            connection.commit()  # the program does not know of it, and may begin its own
+            self._watch_rollback(self._callers_transaction or transaction)
+
+    def _require_commit(self, *, completes: bool) -> None:
+        """Fail the command if env.py ends, and the revisions are lost because it did not commit.
+
+        `completes`: commit them then, even if the program that has passed its connection could.
+        """
         environment: Any = self._context.environment_context
         supervisor, progress = self._supervisor, self._supervisor.progress
         if environment is None or not progress.pending:
@@ -292,15 +314,13 @@ class Run:
         config = environment.config
         is_cli = hasattr(config.cmd_opts, "cmd") and not config.attributes
 
-        # Until the rest is stored too, each new run would repeat the revision that has committed.
-        is_half_stored = supervisor.has_own_commit and progress.has_stored
-        commits = is_cli or (is_half_stored and not internals.is_in_with(self._connection))
-
         def check() -> None:
-            if commits and sys.exc_info()[1] is outer_error:
+            has_failed = sys.exc_info()[1] is not outer_error
+            if completes and not has_failed:
+                self._complete()
+            elif is_cli and not has_failed:
                 callers_transaction.commit_if_deferred(self._connection)
             is_lost = progress.lost and not supervisor.is_rollback_wanted
-            has_failed = sys.exc_info()[1] is not outer_error
             if (is_lost or (progress.pending and is_cli)) and not has_failed:
                 raise CommandError(
                     f"env.py has not committed the revisions; {progress.summary()}. It"

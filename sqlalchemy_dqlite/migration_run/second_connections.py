@@ -19,6 +19,7 @@ from dqlite_dbapi.sql import Kind, Statement, single_tokens
 from dqlite_dbapi.sql.identifiers import tables_in
 
 from ..schema_changes.log import log
+from ..schema_changes.statement_effects import direct_effects
 from .transaction_control import MigrationSupervisor
 
 _USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
@@ -72,6 +73,7 @@ class SecondConnections:
                 return True
             if self._run(_already_exists(statement.text)):
                 return False
+            self._require_no_lost_update(statement.text)
             self._run(supervisor.commit_early(_WRITES, for_writer=True))
         supervisor.progress.wrote_elsewhere()
         return True
@@ -81,6 +83,7 @@ class SecondConnections:
         changes = supervisor.uncommitted
         tables = self._tables_in(sql)
         if not (locks or self._is_stale(sql, tables, changes.rows)):
+            changes.missed |= tables & changes.written
             self.warn(sql)
             return True
 
@@ -96,6 +99,7 @@ class SecondConnections:
         own_rows = tables & changes.revision_rows
         needs_run = locks or tables & changes.rows or self._needs_ddl(sql, tables)
         if own_rows and changes.has_skipped_commit and not needs_run:
+            changes.missed |= tables & changes.written
             self.warn(sql)
             return True
 
@@ -106,6 +110,20 @@ class SecondConnections:
                 f" you need those, read them before the change; else {_USE_BIND}"
             )
         return False
+
+    def _require_no_lost_update(self, sql: str) -> None:
+        """Fail the run if a write may replace its values by others that come from the old ones."""
+        changes = self._supervisor.uncommitted
+        effects = direct_effects(sql)
+        if "REPLACE" in effects.words or effects.columns & changes.assigned:
+            self._refuse_write_after_reading(effects.tables & changes.missed)
+
+    def _refuse_write_after_reading(self, tables: set[str]) -> None:
+        if tables:
+            names = ", ".join(sorted(tables))
+            problem = f"has read old rows of {names} through a second connection, and then writes"
+            hint = f"{_USE_BIND}, or use that connection in an autocommit_block()"
+            raise CommandError(self._supervisor.fail(problem, hint))
 
     def _require_committed_rows(self, sql: str) -> None:
         """Fail the run if a query would get old rows."""
@@ -129,6 +147,8 @@ class SecondConnections:
 
         self._run(supervisor.keys.read_schema())
         if supervisor.is_like_sqlite and not supervisor.commit_blocker:
+            if is_write:
+                self._refuse_write_after_reading(supervisor.uncommitted.missed_by_raw)
             if is_write or locks or begins_with_lock(statement):
                 self._run(supervisor.commit_early(_WRITES, for_writer=True))
                 if is_write:
@@ -136,6 +156,8 @@ class SecondConnections:
             elif statement.is_read and self._needs_commit_for_raw(statement.text):
                 self._run(supervisor.commit_early(_READS))
         if statement.is_read:
+            changes = supervisor.uncommitted  # which a commit has emptied
+            changes.missed_by_raw |= self._tables_in(statement.text) & changes.written
             self.warn(statement.text)
 
     def _needs_commit_for_raw(self, sql: str) -> bool:

@@ -49,7 +49,7 @@ class FinishedRun:
 
     def warn_if_stored(self) -> None:
         """Log a warning if the transaction was given up, and a part of the run stays stored."""
-        if self._progress.has_stored and not self._progress.is_completed_on_close:
+        if self._progress.has_stored:
             log.warning("%s", self._describe())
 
     def _describe(self) -> str:

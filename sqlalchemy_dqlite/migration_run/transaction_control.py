@@ -231,8 +231,12 @@ class MigrationSupervisor:
 
     def note_write(self) -> None:
         """Record a write of rows, for which `sqlite3` begins a transaction unless in autocommit."""
-        is_in_transaction = Kind.WRITE in self._executor.begin_on or self._manual_begin
-        self.uncommitted.has_revision_writes |= is_in_transaction
+        self.uncommitted.has_revision_writes |= not self.is_autocommit
+
+    @property
+    def is_autocommit(self) -> bool:
+        """Whether the program has asked for no transaction, by an option or by a BEGIN."""
+        return Kind.WRITE not in self._executor.begin_on and not self._manual_begin
 
     def _track_sqlite3(self, statement: Statement) -> None:
         """Record what a change or a SAVEPOINT does to the transaction that `sqlite3` would have."""
@@ -464,12 +468,12 @@ class MigrationSupervisor:
             tables = set(effects.tables)
             if self.keys.are_on:  # so their actions run
                 tables |= schema.orphaned_by(effects)
-                self.keys.warn_of_cascade()
             else:
                 yield from self.keys.before_change(schema, effects, is_write=is_write)
             changed |= tables
             if is_write and not self.tracker.is_own:
                 changes.written |= tables
+                changes.assigned |= effects.columns
         if self.keys.are_wanted and not (self.keys.are_on or self.tracker.is_own):
             yield from self.keys.parents.before_copy_or_drop(self.keys.read_schema, statement)
         if statement.kind in _CHANGES and not is_write:
@@ -562,7 +566,8 @@ class MigrationSupervisor:
                 yield from self.tracker.resume()
             if self._lock is not None and self._open.serial is not None:
                 yield from self._lock.renew()
-            if self.progress.current is not None and self.progress.first_commit is None:
+            has_revisions = self.progress.current is not None or self.progress.pending
+            if has_revisions and self.progress.first_commit is None:
                 yield from self._note_first_commit(reason or "commits")
             yield "COMMIT"
         except Error as error:
@@ -586,18 +591,9 @@ class MigrationSupervisor:
         """Read the time while the run has the write lock, so that it follows all other commits."""
         yield _CLOCK_RESOLUTION
         ((now, *_),) = yield _NOW
-        self.progress.first_commit = FirstCommit(now, f"'{self.progress.current}' {reason}")
-
-    def mark_end(self) -> Steps[None]:
-        """Set the savepoint that `discard_after_end` goes back to."""
-        if self._transaction.is_open and not self._transaction.savepoints:
-            yield f"SAVEPOINT {_SAVEPOINT}"
-
-    def discard_after_end(self) -> Steps[None]:
-        """Undo what the program has written since `mark_end`."""
-        if self._has_savepoint:
-            yield f"ROLLBACK TO {_SAVEPOINT}"
-            yield from self._forget_schema(after_rollback=True)
+        current = self.progress.current
+        cause = f"'{current}' {reason}" if current else "env.py has ended without a rollback"
+        self.progress.first_commit = FirstCommit(now, cause)
 
     def _sync_state(self) -> Steps[None]:
         """Reset the state if the transaction has ended; an unrecorded end is a rollback."""

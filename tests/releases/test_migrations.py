@@ -30,6 +30,8 @@ REAL_TWINS = {
     "dry, pragma": "pragma, commit",
     "dry, asyncio": "asyncio",
 }
+#: Here 0.3.0 has read other rows than later releases, into the table `note`.
+DIFFERENT_READS = ("ddl, update, read", "ddl, read, update, read")
 #: The children that stay. Here the releases differ, although both may end without an error.
 CHILDREN = {
     "off; block with replace": [[1], [2]],
@@ -69,7 +71,7 @@ def check(program, ours, earlier):
         assert ours["is_right"], ours["error"]
         if history in CHILDREN:
             assert ours["tables"]["child"] == CHILDREN[history]
-        elif history == "ddl, update, read":  # the releases have read different rows
+        elif history in DIFFERENT_READS and not earlier[0][program]["is_right"]:
             assert ours["tables"] | {"note": []} == right[0]["tables"] | {"note": []}
         else:
             assert ours["tables"] == right[0]["tables"]

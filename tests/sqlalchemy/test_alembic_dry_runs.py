@@ -27,7 +27,7 @@ from tests.sqlalchemy.test_alembic_like_sqlite import (
     steps,
     writes,
 )
-from tests.support.migrations import Migrations, configure, output, run_revisions
+from tests.support.migrations import Migrations, configure, run_revisions
 
 pytestmark = pytest.mark.slow
 
@@ -198,21 +198,60 @@ def test_each_start_does_not_repeat_a_revision_that_commits(db, commit):
     assert not sa.inspect(db).has_table("dqlite_migration_lock")
 
 
-@pytest.mark.parametrize("scheme", ["dqlite"])
-def test_a_half_stored_run_is_complete_when_the_command_returns(db, url, tmp_path):
-    project = Migrations(tmp_path, url)
-    project.add("op.execute('UPDATE items SET price = price * 100')\nop.get_bind().commit()")
+CENTS = "op.execute('UPDATE items SET price = price * 100')"
+#: For each form: the end of a revision, and env.py after its arguments for `configure()`.
+SELF_COMMITTING = {
+    "commit": ("op.get_bind().commit()", ")\nwith context.begin_transaction():\n    "),
+    "statement": ("op.execute('COMMIT')", ")\nwith context.begin_transaction():\n    "),
+    "bare": ("pass", ", transactional_ddl=True)\n"),
+}
+
+
+def upgrade_without_commit(connection, folder, form):
+    """Run a revision by `command.upgrade`, as a program that passes its connection."""
+    end, env = SELF_COMMITTING[form]
+    project = Migrations(folder, "unused")
+    project.add(f"{CENTS}\n{end}")
     (project.folder / "env.py").write_text(
         "from alembic import context\n"
-        "context.configure(connection=context.config.attributes['connection'])\n"
-        "with context.begin_transaction():\n"
-        "    context.run_migrations()\n"
+        f"context.configure(connection=context.config.attributes['connection']{env}"
+        "context.run_migrations()\n"
     )
-    with db.connect() as connection:
+    if form != "bare":
         connection.exec_driver_sql("SELECT 1")
-        project.config.attributes["connection"] = connection
-        command.upgrade(project.config, "head")
-        assert rows(db, "alembic_version") == [("1",)]
+    project.config.attributes["connection"] = connection
+    command.upgrade(project.config, "head")
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
+@pytest.mark.parametrize("form", SELF_COMMITTING)
+def test_the_command_stores_the_run_and_nothing_that_follows(db, tmp_path, form):
+    with db.connect() as connection:
+        upgrade_without_commit(connection, tmp_path, form)
+        assert (rows(db), rows(db, "alembic_version")) == ([(1, 500)], [("1",)])
+        connection.exec_driver_sql("DELETE FROM items")
+    assert rows(db) == [(1, 500)]
+
+
+@blocking
+@pytest.mark.parametrize("form", ["commit", "bare"])
+def test_a_session_can_commit_on_the_connection_afterwards(db, tmp_path, form):
+    with db.connect() as connection:
+        upgrade_without_commit(connection, tmp_path, form)
+        with Session(connection) as session:
+            session.execute(sa.text("INSERT INTO other VALUES (1)"))
+            session.commit()
+    assert rows(db, "other") == [(1,)]
+
+
+@blocking
+@pytest.mark.parametrize("form", SELF_COMMITTING)
+def test_a_rollback_after_such_a_command_raises(db, tmp_path, form):
+    with db.connect() as connection:
+        upgrade_without_commit(connection, tmp_path, form)
+        with pytest.raises(CommandError, match=f"{TOO_LATE}.*--at 2"):
+            connection.rollback()
+        connection.rollback()
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
@@ -220,16 +259,14 @@ def test_a_half_stored_run_is_complete_when_the_command_returns(db, url, tmp_pat
 def test_a_run_without_begin_transaction_is_stored_unless_rolled_back(db, end, price):
     with db.connect() as connection:
         configure(connection, [cents], transactional_ddl=True).run_migrations()
-        connection.exec_driver_sql("INSERT INTO other VALUES ('not committed')")
         getattr(connection, end)()
-    assert (rows(db), rows(db, "other")) == ([(1, price)], [])
+    assert rows(db) == [(1, price)]
 
 
-@pytest.mark.parametrize("scheme", ["dqlite"])
-def test_such_a_run_is_stored_if_the_program_never_closes_its_connection(db, url):
-    output(f"""
-        from {__name__} import cents, configure
-        connection = sa.create_engine({url!r}).connect()
-        configure(connection, [cents], transactional_ddl=True).run_migrations()
-    """)
-    assert rows(db) == [(1, 500)]
+@blocking
+def test_a_rollback_in_autocommit_mode_is_no_dry_run(db, own_log):
+    with db.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.exec_driver_sql("SELECT 1")
+        run_revisions(connection, [cents])
+        connection.rollback()
+    assert (rows(db), own_log.messages) == ([(1, 500)], [])

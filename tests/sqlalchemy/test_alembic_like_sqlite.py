@@ -410,6 +410,28 @@ def test_a_raw_connection_that_misses_a_column_has_a_hint(db, make_engine, remed
     assert rows(db) == [(1, 500, None)]
 
 
+def adds_one_raw(op):
+    with closing(op.get_bind().engine.raw_connection()) as second:
+        ((price,),) = second.execute("SELECT price FROM items").fetchall()
+        second.execute("UPDATE items SET price = ?", (price + 1,))
+        second.commit()
+
+
+def adds_one(op):
+    with op.get_bind().engine.begin() as second:
+        price = second.scalar(sa.text("SELECT price FROM items"))
+        second.exec_driver_sql("UPDATE items SET price = ?", (price + 1,))
+
+
+@pytest.mark.parametrize("revision", [adds_one, adds_one_raw])
+def test_a_second_connection_cannot_overwrite_an_update_that_it_has_missed(db, revision):
+    with pytest.raises(CommandError, match=r"old rows of items.*autocommit_block"):
+        run(db, steps(cents, revision))
+    assert rows(db) == [(1, 5)]
+    run(db, steps(cents, in_block(revision)))
+    assert rows(db) == [(1, 501)]
+
+
 def test_a_raw_connection_is_not_supervised_after_its_return(db):
     run(db, steps(cents, writes_raw))
     with closing(db.raw_connection()) as first, closing(db.raw_connection()) as second:
