@@ -73,14 +73,21 @@ class Merger:
         """Start the thread."""
         self._task.start(INTERVAL)
 
-    def await_turn(self, keep_alive: Callable[[], None]) -> None:
+    def loss(self, position: Position) -> str:
+        """Say which lost or damaged segment the state at `position` needs; "" if none was met."""
+        current = self._current
+        return current[1].loss if current and current[0] == position.key else ""
+
+    def await_turn(self, keep_alive: Callable[[], None]) -> bool:
         """Wait for the first attempt since the start, which a short run would miss.
 
-        It stores at most one merged segment. `keep_alive`: see `StoreWatch.wait`.
+        It stores at most one merged segment. Return False if the store has fallen silent; see
+        `StoreWatch.wait`.
         """
         if self._position() is not None and not self._had_turn.is_set():
             self._task.wake()
             self._watch.wait(self._had_turn.wait, keep_alive, lambda: self._position() is None)
+        return not self._watch.is_silent
 
     def stop(self) -> None:
         """Begin no further attempt; the next leader completes one that is cut off."""
@@ -117,20 +124,22 @@ class GenerationMerger:
 
     def __init__(self, archive: Objects, generation: int) -> None:
         self.lacking = 0  #: segments that have to be added before `merge_next` has work
+        self.loss = ""  #: why the newest state cannot be restored, once merging has met the cause
         self._archive = archive
         self._generation = generation
         self._next: int | None = None  # the entry before which all is merged, or has to stay
+        self._expected = 0  # the entry that follows the last merged segment; 0 once it is checked
         self._listed: dict[str, dict[str, int]] = {}  # the rest of the last listing of each kind
 
     def merge_next(self) -> bool:
         """Replace the oldest small segments by a merged one; False if there are too few.
 
         Raises ArchiveError if the store fails. Until the store has deleted the replaced segments,
-        no more are merged.
+        no more are merged. Merging also ends at a `loss`, so that the next leader meets it too.
         """
         for _ in range(MAX_PASSED):  # or each short run would end at the same damaged object
-            names = self._oldest_small()
-            if not names:
+            names = [] if self.loss else self._oldest_small()
+            if not names or self.loss:
                 return False
             if self._merge(names):
                 break
@@ -142,6 +151,7 @@ class GenerationMerger:
         name = found = self._archive.merged_into(self._generation, first)
         if not found:
             if not self._store(names):
+                self._check_entries(first, index_of(names[1]))
                 self._next = first + 1
                 return False
             # Readers find a merged segment by listing, so it counts only once the store lists it.
@@ -154,8 +164,28 @@ class GenerationMerger:
             self._remove_replaced(name)
         except FileDamaged:  # the small segments stay, and `history --check` reports the damage
             is_intact = False
-        self._next = last_of(name) + 1
+        self._next = self._expected = last_of(name) + 1
         return is_intact or not found
+
+    def _check_entries(self, first: int, end: int) -> None:
+        """Set `loss` if the newest state needs an entry from `first` up to `end` that is gone.
+
+        A reader decides, since the segments may only overlap, or have been merged meanwhile.
+        """
+        generation = Generation(self._archive, self._generation)
+        if base := generation.newest_base:
+            first = max(first, base.index + 1)
+        elif start := generation.start:
+            first = max(first, start.first)
+        if first >= end:
+            return
+
+        try:
+            for segment in generation.segments(first - 1):
+                if segment.last + 1 >= end:
+                    break
+        except FileDamaged as error:
+            self.loss = error.message
 
     def _store(self, names: list[str]) -> bool:
         """Store a merged segment; False if the first of these segments cannot be merged."""
@@ -172,6 +202,7 @@ class GenerationMerger:
             # The leader that stored the last merged segment may not have removed its parts.
             merged = self._archive.merged_names(self._generation)
             self._next = index_of(merged[-1]) if merged else 1
+            self._expected = last_of(merged[-1]) + 1 if merged else 1
 
         count = KEPT_SEGMENTS + MAX_SEGMENTS
         while True:
@@ -180,6 +211,10 @@ class GenerationMerger:
             if self.lacking:
                 return []
             names = list(sizes)
+            if 0 < self._expected < index_of(names[0]):
+                self._check_entries(self._expected, index_of(names[0]))
+            self._expected = 0
+
             is_small = [size <= MAX_SMALL for size in sizes.values()]
             if is_small[0]:
                 return names[: [*is_small[:MAX_SEGMENTS], False].index(False) + 1]

@@ -304,6 +304,7 @@ def test_memory_is_bounded_however_well_segments_compress(archive, monkeypatch):
 def test_merging_passes_a_lost_segment_and_does_not_hide_it(archive, log, writer, how):
     name = objects(archive, "log")[1]
     damage(archive, name) if how == "damaged" else archive.store.remove([name])
+    store_base(log, writer)  # so the newest state does not need it
     refused = refusals(archive, log)
     for _ in range(2):  # as short runs do, which remember nothing
         GenerationMerger(archive, 1).merge_next()
@@ -311,6 +312,33 @@ def test_merging_passes_a_lost_segment_and_does_not_hide_it(archive, log, writer
     assert refusals(archive, log).keys() == refused.keys()
     with pytest.raises(FileDamaged, match=name):
         archive.check()
+
+
+@pytest.mark.parametrize(("number", "has_base"), [(0, False), (GROUP, False), (1, True)])
+@pytest.mark.parametrize("how", ["damaged", "missing"])
+def test_a_lost_segment_after_the_newest_base_begins_a_generation(
+    archive, log, new_writer, monkeypatch, caplog, how, number, has_base
+):
+    writer = new_writer()
+    if has_base:
+        write(log, writer, GROUP)
+        store_base(log, writer)
+    write(log, writer, 3 * GROUP + KEPT)
+    name = objects(archive, "log")[number + GROUP * has_base]
+    damage(archive, name) if how == "damaged" else archive.store.remove([name])
+    merge(archive)  # a leader that is killed before it acts
+
+    monkeypatch.setattr(StoreWatch, "open", lambda *_: archive)
+    for _ in range(3):
+        writer._merger._step()
+        write(log, writer)
+    assert archive.generations() == [1, 2]
+    [warning] = [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
+    assert name in warning
+    if has_base:  # the new generation's first one
+        store_base(log, writer, follows=False)
+    newest = max(log.states)
+    assert restored(archive, newest) == log.states[newest]
 
 
 @pytest.mark.parametrize("kind", ["merged", "merged-landmarks"])

@@ -127,6 +127,19 @@ def test_a_short_run_merges_one_group_of_a_backlog(sites, tmp_path):  # noqa: F8
     work.check(tmp_path / "then.db")
 
 
+def test_a_short_run_heals_a_lost_segment(sites, tmp_path, caplog):  # noqa: F811
+    work = Workload(sites.archive, sites.key)
+    with closing(sites.start("job", App)) as member:
+        begin([member.address])
+        work.commit([member.address], KEPT + GROUP + 1)
+    lost = work.names("log")[0]
+    work.archive.store.remove([lost])
+    with closing(sites.start("job", App, **MERGES_AT_STOP)) as member:
+        work.commit([member.address])
+    assert caplog.text.count(f"again: {lost} is missing") == 1
+    work.check(tmp_path / "then.db", [*work.moments][-1:])
+
+
 def test_a_copy_from_before_the_merge_still_forks(sites, tmp_path):  # noqa: F811
     """The name of the copy's next segment is free again."""
     work = Workload(sites.archive, sites.key)
