@@ -394,5 +394,7 @@ def _remove_before(archive: Objects, generation: int, base: BaseBackup) -> None:
 
 def _remove(archive: Objects, prefix: str, before: str = "~") -> None:
     """Remove all names with a prefix, up to one that stays."""
-    while names := [each for each in archive.names(prefix, "", _LIST_BATCH) if each < before]:
+    after = ""  # each name is tried once, since a store may go on listing what it has deleted
+    while names := [each for each in archive.names(prefix, after, _LIST_BATCH) if each < before]:
         archive.store.remove(names)
+        after = names[-1]

@@ -73,3 +73,21 @@ def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
     places = repeat(None)
     with pytest.raises(Abandoned):
         copies._check(place)
+
+
+def test_removal_ends_in_a_store_that_keeps_what_it_deletes(monkeypatch, tmp_path):
+    archive, removed = Archive(str(tmp_path)), []
+    archive.begin(1, Start(1, 1, 0, 0))
+    archive.put_base(1, BaseBackup("", 8, 8, 8, 8, [], [], 0, 0))
+    names = [f"000001/log/{first:016}" for first in range(1, 12)]
+    for name in names:
+        archive.put(name, b"")
+
+    def remove(batch):
+        assert not set(batch) & set(removed)
+        removed.extend(batch)
+
+    monkeypatch.setattr(base_backups, "_LIST_BATCH", 3)
+    monkeypatch.setattr(archive.store, "remove", remove)
+    remove_older(archive, 10 / 1e6)
+    assert removed == names[:8]
