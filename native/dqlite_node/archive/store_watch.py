@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import TypeVar
 
+from dqlite_node.archive.bucket import MIN_RATE
 from dqlite_node.archive.objects import Objects
 from dqlite_node.archive.store import Store
 from dqlite_node.settings import Settings
@@ -21,8 +23,9 @@ class StoreWatch:
     """Notes when the store has last answered one background job."""
 
     def __init__(self) -> None:
+        self.is_silent = False  #: a wait has timed out, and there was no answer since
         self._answered_at = 0.0  # monotonic
-        self._is_silent = False  # a wait has timed out, and there was no answer since
+        self._sent_by = 0.0  # when the slowest link has sent the running upload (monotonic)
 
     def open(self, settings: Settings) -> Objects:
         """Open a member's archive, so that its answers are noted; ArchiveError if that fails."""
@@ -36,8 +39,17 @@ class StoreWatch:
     def note(self, answer: T) -> T:
         """Note an answer of the store, and return it."""
         self._answered_at = time.monotonic()
-        self._is_silent = False
+        self.is_silent = False
         return answer
+
+    @contextmanager
+    def uploading(self, size: int) -> Iterator[None]:
+        """Allow for the time that `size` bytes take at `MIN_RATE`: no store reports progress."""
+        self._sent_by = time.monotonic() + size / MIN_RATE
+        try:
+            yield
+        finally:
+            self._sent_by = 0.0
 
     def wait(
         self,
@@ -55,9 +67,9 @@ class StoreWatch:
             keep_alive()
             if is_done(POLL):
                 return True
-            if time.monotonic() > max(began, self._answered_at) + STALL_TIMEOUT:
-                self._is_silent = True
-            if self._is_silent or gives_up():
+            if time.monotonic() > max(began, self._sent_by, self._answered_at) + STALL_TIMEOUT:
+                self.is_silent = True
+            if self.is_silent or gives_up():
                 return False
 
 
@@ -69,7 +81,8 @@ class _WatchedStore:
         self._watch = watch
 
     def create(self, name: str, content: bytes) -> bool:
-        return self._watch.note(self._store.create(name, content))
+        with self._watch.uploading(len(content)):
+            return self._watch.note(self._store.create(name, content))
 
     def read(self, name: str) -> bytes | None:
         return self._watch.note(self._store.read(name))

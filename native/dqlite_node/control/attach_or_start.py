@@ -35,11 +35,12 @@ def start_or_attach(
             hint="move the functions to a module that does not start or use the member on import",
         )
     started = time.monotonic()
+    is_stopping = False  # the last answer came from a member that stops
     while True:
         process = MemberProcess(hello, on_change)
         process.open(launcher)
         try:
-            _wait(process, hello, timeout, started)
+            _wait(process, hello, timeout, started, is_stopping=is_stopping)
         except BaseException:
             # Other programs may wait for a shared member, or this one may try again.
             is_wanted = hello["is_shared"] and (process.options or not launcher)
@@ -54,6 +55,10 @@ def start_or_attach(
         is_late = waited > (ATTACH_TIMEOUT if timeout is None else timeout)
         if error := _failure(process, may_retry=not (hello.get("has_waited") or is_late)):
             raise error
+        if process.answer:
+            is_stopping = process.answer["event"] == "ending" and not process.is_child
+        if is_late and is_stopping:
+            raise _still_stopping(process, waited)
         if is_late:
             raise channel.in_use(hello["options"]["data_dir"])
         hello = {**hello, "inherited": process.answer.get("options", hello["inherited"])}
@@ -61,7 +66,23 @@ def start_or_attach(
         time.sleep(RETRY_INTERVAL)
 
 
-def _wait(process: MemberProcess, hello: Message, timeout: float | None, started: float) -> None:
+def _still_stopping(process: MemberProcess, waited: float) -> NodeStartError:
+    return NodeStartError(
+        f"member {process.name} is still stopping after {waited:.0f} s",
+        address=process.address,
+        hint="let it finish, since it may be storing its last commits in an archive. To wait"
+        " longer, raise connect_timeout for a URL with dir, or else start_timeout",
+    )
+
+
+def _wait(
+    process: MemberProcess,
+    hello: Message,
+    timeout: float | None,
+    started: float,
+    *,
+    is_stopping: bool,
+) -> None:
     """Wait until the member runs, or the channel has ended; NodeStartError."""
     greeting_timeout = GREETING_TIMEOUT if hello["is_shared"] else DETACH_TIMEOUT
     is_limited = not process.is_child and (timeout is None or timeout > greeting_timeout)
@@ -73,6 +94,8 @@ def _wait(process: MemberProcess, hello: Message, timeout: float | None, started
         )
     left = None if timeout is None else max(started + timeout - time.monotonic(), RETRY_INTERVAL)
     if not process.is_decided.wait(left and min(left, threading.TIMEOUT_MAX)):
+        if is_stopping and not (process.is_child or process.options):
+            raise _still_stopping(process, time.monotonic() - started)
         raise NodeStartError(
             f"member {process.name} did not start within {timeout:g} s",
             address=process.address,

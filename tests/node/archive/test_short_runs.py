@@ -10,8 +10,10 @@ from itertools import count, pairwise
 
 import pytest
 
+from dqlite_dbapi import OperationalError, connect
 from dqlite_node.archive import store_watch
 from dqlite_node.archive.base_backups import BaseBackups, remove_older
+from dqlite_node.archive.bucket import MIN_RATE
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.longest_stop import SHORT, longest_stop
 from dqlite_node.archive.objects import BaseBackup, Checksums, Objects, Start
@@ -84,6 +86,38 @@ def test_a_script_waits_for_a_store_that_answers(make_node, folder, tmp_path, ev
     assert "stops before" not in done.stderr
 
 
+#: The stop waits for the store until the archive has a file `go`.
+HELD_AT_THE_STOP = """
+import pathlib, time
+from dqlite_node.archive import writer
+def finishing(self, keep_alive, real=writer.ArchiveWriter.finishing):
+    folder = pathlib.Path(self._location)
+    (folder / "stopping").touch()
+    while not (folder / "go").exists():
+        keep_alive()
+        time.sleep(0.05)
+    return real(self, keep_alive)
+writer.ArchiveWriter.finishing = finishing
+"""
+
+
+def test_the_next_program_is_told_to_wait_for_a_long_stop(folder, tmp_path, eventually):
+    url = f"dqlite:///app?dir={tmp_path / 'job'}"
+    options = {"archive": str(folder), "launcher": running_first(HELD_AT_THE_STOP)}
+    first = connect(url, connect_timeout=60, member_options=options)
+    closer = threading.Thread(target=first.close)
+    closer.start()
+    try:
+        eventually((folder / "stopping").exists)
+        with pytest.raises(OperationalError, match="is still stopping") as refusal:
+            connect(url, connect_timeout=2)
+    finally:
+        (folder / "go").touch()
+        closer.join()
+    assert "raise connect_timeout" in refusal.value.hint
+    connect(url, connect_timeout=60).close()
+
+
 SILENT = """
 import threading
 from dqlite_node.archive import store, store_watch
@@ -115,6 +149,28 @@ def test_each_answer_restarts_the_wait_and_a_silence_counts_once(make_node, fold
     assert len(polls) == 100 + store_watch.STALL_TIMEOUT
     assert not watch.wait(is_done, lambda: polls.append(1))
     assert len(polls) == 101 + store_watch.STALL_TIMEOUT
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_running_upload_gets_the_time_for_its_size(make_node, folder, monkeypatch, has_failed):
+    polls = []  # each takes a second
+    monkeypatch.setattr(store_watch, "time", type("Clock", (), {"monotonic": polls.__len__}))
+    watch = StoreWatch()
+
+    def wait():
+        assert not watch.wait(lambda _seconds: False, lambda: polls.append(1))
+
+    def create(*_arguments):
+        if not has_failed:
+            wait()
+        raise ArchiveError("no answer")
+
+    monkeypatch.setattr(FolderStore, "create", create)
+    with pytest.raises(ArchiveError):
+        watch.open(make_node(archive=folder)._settings).store.create("name", bytes(40 * MIN_RATE))
+    if has_failed:
+        wait()
+    assert len(polls) == (0 if has_failed else 40) + store_watch.STALL_TIMEOUT + 1
 
 
 @pytest.mark.parametrize("has_successor", [True, False])
