@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import shutil
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -25,9 +27,9 @@ WARNING = "at its last run, but is now open without it"
 def start(tmp_path, own_log):
     """Notes a start with this archive, and returns its warnings."""
 
-    def start(archive=None):
+    def start(archive=None, directory=tmp_path):
         own_log.clear()
-        last_archive.note_archive(SimpleNamespace(data_dir=str(tmp_path), archive=archive))
+        last_archive.note_archive(SimpleNamespace(data_dir=str(directory), archive=archive))
         return [each.getMessage() for each in own_log.records]
 
     return start
@@ -42,13 +44,29 @@ def test_each_loss_of_the_archive_is_reported_once(start, tmp_path):
     assert start() == [warning]
 
 
+def test_a_copy_is_not_told_to_open_the_archive_of_the_original(start, tmp_path):
+    (original := tmp_path / "original").mkdir()
+    start("/mnt/backup", original)
+    assert start(None, shutil.copytree(original, tmp_path / "copy")) == []
+
+    (link := tmp_path / "link").symlink_to(original)
+    assert WARNING in start(None, link)[0]
+
+
+def test_a_copy_at_the_same_path_of_another_host_is_not_told_either(start, monkeypatch):
+    start("/mnt/backup")
+    monkeypatch.setattr("socket.gethostname", lambda: "laptop")
+    assert start() == []
+
+
 @pytest.mark.parametrize(
     "location",
     ["s3://user:hidden@backups/books", "s3://a:hid/den@backups/books/", "s3://backups/books?k=hid"],
 )
 def test_credentials_are_neither_stored_nor_shown(start, tmp_path, location):
     start(location)
-    assert list(content_of(tmp_path).values()) == [b"s3://backups/books"]
+    (record,) = content_of(tmp_path).values()
+    assert record == f"{socket.gethostname()}:{tmp_path}\0s3://backups/books".encode()
     assert "the archive s3://backups/books at" in start()[0]
 
 
