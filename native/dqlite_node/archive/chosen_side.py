@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from dqlite_node.archive.branches import Branch, branches, kept_branches
+from dqlite_node.archive.branches import Branch, branches, kept_branches, shared_until
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Objects
 
@@ -45,8 +45,9 @@ def parts(archive: Objects, kept: dict[int, Branch]) -> Iterator[Part]:
             yield Part(generation, min(end + 1, generation.first_at or end + 1), last)
             generation = next(main_line, None)
 
-        yield from (Part(each, branch.since + 1, last) for each in own)
-        last = min(last, branch.since)
+        since = shared_until(archive, branch, generation)
+        yield from (Part(each, since + 1, last) for each in own)
+        last = min(last, since)
 
     while generation is not None:
         yield Part(generation, 0, last)

@@ -111,9 +111,10 @@ class Archive(Objects):
     def _given_up_error(self, later: list[Generation]) -> ArchiveError:
         main_line = shell_words(self.location_of(MAIN))
         return ArchiveError(
-            f"the archive {self.location} was forked at that time, and the branch that was kept"
-            " does not reach back so far",
-            hint=f"{_nearest(None, _first_of(later))}; {main_line} has the side that was given up",
+            f"the archive {self.location} may have been forked by that time, and the branch that"
+            " was kept does not reach back so far",
+            hint=f"{_nearest(None, _first_of(later))}; {main_line} has the side that was given up,"
+            " and any past that both sides share",
         )
 
     def _warn_of_branches(self, others: list[Branch], main: Generation, timestamp: int) -> None:

@@ -130,6 +130,27 @@ def test_a_time_that_only_the_other_side_has_is_refused(folder):
         commits(folder, [25])
 
 
+@pytest.mark.parametrize(("since", "begins"), [(10, 11), (30, 10)], ids=["right", "too late"])
+def test_a_fork_that_0_4_0_has_recorded(folder, since, begins):
+    archive = Archive(str(folder))
+    store(archive, 1, 1, [10, 20, 40])
+    archive.put("branch-1/since", b"%d" % since)
+    store(archive.branch("branch-1"), 1, 2, [10, 30, 50], Start(1, begins, 0, 0))
+    assign(archive, 2, "branch-1")
+    assert commits(folder) == FIRST_BRANCH
+
+
+def test_without_a_known_fork_point_the_common_past_is_named(folder, caplog):
+    archive = Archive(str(folder))
+    store(archive, 1, 1, [10, 20, 40])
+    store(archive.branch(add_branch(archive, 0)), 1, 2, [10, 30], Start(1, 30, 0, 0))
+    assign(archive, 2, "branch-1")
+    with pytest.raises(ArchiveError, match=r"may have been forked .* past that both sides share"):
+        commits(folder, [10])
+    archive.periods(0)
+    assert "any past that both sides share" in caplog.text
+
+
 def test_a_generation_without_a_commit_after_the_kept_branch(archive, folder):
     assign(archive, 2, "branch-1")
     store(archive, 2, 2, [], Start(4, 51, 3, 50))
@@ -172,6 +193,41 @@ def test_the_common_past_stays_if_a_checkpoint_has_passed_the_fork(
     write(log, writer)
     assign(archive, 2, "branch-1")
     assert restored(archive, common) == files
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_checkpoint", [False, True], ids=["log", "history"])
+@pytest.mark.parametrize(("rounds", "delay"), [(1, 5), (6, 5), (6, 13)])
+def test_a_commit_without_the_archive_is_not_taken_for_the_common_past(
+    log, folder, make_writer, monkeypatch, rounds, delay, has_checkpoint
+):
+    monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((2,), 2))
+    write(log, make_writer(), rounds)
+    archive, common = Archive(str(folder)), log.stamp
+
+    # A copy continues the generation, before or after this cluster's next commit at `common + 10`.
+    for entry, at in enumerate((common + delay, common + 14, common + 15), log.index + 1):
+        transactions = [Transaction("other", {2: memoryview(bytes(PAGE))}, None, entry, at)]
+        segment = PackedSegment(entry, entry, transactions, {"bytes": 0, "parts": 0})
+        archive.put(segment_name(1, entry), *segment.encode())
+    log.commit("app", 2)
+    old_entries = log.index
+    log.commit("app", 3)
+    log.close()
+
+    writer = make_writer()
+    writer._ownership.old_entries = old_entries
+    if has_checkpoint:
+        follow(writer._checkpointer.base, log)
+    write(log, writer)
+    assign(archive, 2, "branch-1")
+    parted = common + min(delay, 10)
+    assert restored(archive, common) == restored(archive, parted - 1) == log.states[common]
+    if has_checkpoint:
+        with pytest.raises(ArchiveError, match="branch-0 has the side that was given up"):
+            restored(archive, parted)
+    else:
+        assert restored(archive, parted) == log.states[parted - parted % 10]
 
 
 @pytest.fixture
