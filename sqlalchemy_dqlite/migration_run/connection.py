@@ -50,8 +50,8 @@ class DriverConnection:
     def supervise(self) -> MigrationSupervisor:
         """Return the connection's supervisor. It stays until SQLAlchemy's transaction ends."""
         connection, raw = self._connection, self.raw
-        supervisor: MigrationSupervisor | None = raw.executor.supervisor
-        if supervisor is None:
+        supervisor = raw.executor.supervisor
+        if not isinstance(supervisor, MigrationSupervisor):  # that of a raw connection gives way
             tracker = BatchTracker(self.run, self.run_steps, connection.dialect)
             supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor, tracker)
             reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)

@@ -280,7 +280,8 @@ class Run:
         if supervisor.has_own_commit:
             return True
         # After `begin()`, the end of the transaction is up to the program.
-        return self._is_autobegun and (supervisor.has_committed or not is_callers)
+        is_rolled_back = not is_callers and not supervisor.is_like_sqlite  # by a revision
+        return self._is_autobegun and (supervisor.has_committed or is_rolled_back)
 
     def _watch_rollback(self, transaction: engine.Transaction | None) -> None:
         """Have a rollback of `transaction`, or of the open one, tell if it cannot undo the run."""

@@ -26,7 +26,7 @@ REAL_TWINS = {
     "dry, template": "template",
     "dry, inside": "template",
     "dry, atomic": "atomic",
-    "dry, atomic, bare": "atomic, bare",
+    "dry, atomic, bare": "atomic, bare, commit",
     "dry, pragma": "pragma, commit",
     "dry, asyncio": "asyncio",
 }

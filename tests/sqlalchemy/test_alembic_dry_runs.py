@@ -264,6 +264,14 @@ def test_a_run_without_begin_transaction_is_stored_unless_rolled_back(db, end, p
 
 
 @blocking
+def test_a_revisions_rollback_does_not_make_the_run_commit_by_itself(db):
+    with db.connect() as connection:
+        connection.exec_driver_sql("SELECT 1")
+        run_revisions(connection, [lambda op: op.get_bind().rollback(), cents])
+    assert rows(db) == [(1, 5)]
+
+
+@blocking
 def test_a_rollback_in_autocommit_mode_is_no_dry_run(db, own_log):
     with db.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         connection.exec_driver_sql("SELECT 1")

@@ -68,6 +68,7 @@ ENVS = {
     "each": block(CONNECT, EACH, RUN),
     "atomic": block(CONNECT, ATOMIC, RUN),
     "atomic, bare": block(CONNECT, ATOMIC, BARE),
+    "atomic, bare, commit": block(CONNECT, ATOMIC, BARE, "c.commit()"),
     "bare": block(CONNECT, CONFIGURE, BARE),
     "engine.begin": block(BEGIN, CONFIGURE, RUN),
     "pragma": block(CONNECT, KEYS_OFF, CONFIGURE, RUN),
