@@ -99,16 +99,22 @@ class MemberHold:
         with _lock:
             _holds.add(self)
 
-    def start(self, deadline: float) -> Flow[MemoryNodeStore]:
+    @property
+    def may_wait_for_stop(self) -> bool:
+        """Whether this is the first start, and the program has not limited its time."""
+        return not self._directory_id and "connect_timeout" not in self._options.given
+
+    def start(self, deadline: float, *, waits_for_stop: bool = False) -> Flow[MemoryNodeStore]:
         """Ensure that the member is listening by `deadline` (monotonic); return its addresses.
 
+        `waits_for_stop`: go past the deadline while the previous member completes its archive.
         `OperationalError` if it does not start, and `NotSupportedError` where no member can run.
         """
         self.is_active = True  # an earlier attempt to connect may have failed
-        yield Call(partial(self.start_blocking, deadline))
+        yield Call(partial(self.start_blocking, deadline, waits_for_stop=waits_for_stop))
         return store_of(self._options)
 
-    def start_blocking(self, deadline: float) -> None:
+    def start_blocking(self, deadline: float, *, waits_for_stop: bool = False) -> None:
         """Like `start`, but block the calling thread."""
         options = self._options
         if not options.create:
@@ -122,11 +128,16 @@ class MemberHold:
             surplus = [_members.pop(key) for key in _surplus(self.key)]
         for each in surplus:
             _detach(each)
-        try:
-            member.start(max(deadline - time.monotonic(), 0.0), self._directory_id)
-            self._directory_id = member.directory_id
-        except Error as error:
-            raise _dbapi_error(error, OperationalError) from error
+
+        while True:
+            try:
+                member.start(max(deadline - time.monotonic(), 0.0), self._directory_id)
+                break
+            except Error as error:
+                if not (waits_for_stop and getattr(error, "is_behind_stop", False)):
+                    raise _dbapi_error(error, OperationalError) from error
+            deadline = time.monotonic() + options.connect_timeout  # a stop has limits of its own
+        self._directory_id = member.directory_id
         _require_no_error(member)
 
     def has_moved(self, store: MemoryNodeStore) -> bool:

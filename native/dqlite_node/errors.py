@@ -16,6 +16,9 @@ class NodeError(Error):
 class NodeStartError(NodeError):
     """The member did not start. The message names the port, the directory or the file at fault."""
 
+    #: Whether the time ran out because the directory's previous member was still stopping.
+    is_behind_stop = False
+
 
 class NodeStopError(NodeError):
     """The member did not stop in time and was killed, or libdqlite refused to stop."""

@@ -101,8 +101,11 @@ def commit_if_deferred(connection: Connection) -> bool:
     """Perform the commit that `commit_on_close` has deferred; False if there is none."""
     driver = DriverConnection(connection)
     transaction = connection.get_transaction()
-    if transaction not in _to_commit or not (driver.is_usable and driver.raw.in_transaction):
+    if transaction is None or transaction not in _to_commit:
         return False
+    if not (driver.is_usable and driver.raw.in_transaction):
+        return False
+
     _to_commit.discard(transaction)  # what the program writes later needs its own commit
     log.info("env.py has not ended the migration's transaction, so it is committed")
     connection.connection.commit()

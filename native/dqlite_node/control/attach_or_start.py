@@ -36,12 +36,15 @@ def start_or_attach(
         )
     started = time.monotonic()
     is_stopping = False  # the last answer came from a member that stops
+    has_met_stop = False  # any answer did
     while True:
         process = MemberProcess(hello, on_change)
         process.open(launcher)
         try:
             _wait(process, hello, timeout, started, is_stopping=is_stopping)
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, NodeStartError):
+                error.is_behind_stop = has_met_stop
             # Other programs may wait for a shared member, or this one may try again.
             is_wanted = hello["is_shared"] and (process.options or not launcher)
             if process.is_child and not is_wanted:
@@ -53,12 +56,15 @@ def start_or_attach(
             return process
         waited = time.monotonic() - started
         is_late = waited > (ATTACH_TIMEOUT if timeout is None else timeout)
-        if error := _failure(process, may_retry=not (hello.get("has_waited") or is_late)):
-            raise error
+        if failure := _failure(process, may_retry=not (hello.get("has_waited") or is_late)):
+            raise failure
         if process.answer:
             is_stopping = process.answer["event"] == "ending" and not process.is_child
+            has_met_stop |= is_stopping and "options" not in process.answer  # else it restarts
         if is_late and is_stopping:
-            raise _still_stopping(process, waited)
+            late = _still_stopping(process, waited)
+            late.is_behind_stop = has_met_stop
+            raise late
         if is_late:
             raise channel.in_use(hello["options"]["data_dir"])
         hello = {**hello, "inherited": process.answer.get("options", hello["inherited"])}

@@ -24,6 +24,7 @@ from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.binding import libdqlite
 from dqlite_node.cli import time_format
+from dqlite_node.control import attach_or_start
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
@@ -116,6 +117,27 @@ def test_the_next_program_is_told_to_wait_for_a_long_stop(folder, tmp_path, even
         closer.join()
     assert "raise connect_timeout" in refusal.value.hint
     connect(url, connect_timeout=60).close()
+
+
+def test_without_connect_timeout_the_next_program_outlasts_a_stop(
+    folder, tmp_path, eventually, monkeypatch
+):
+    def end_stop_when_late(*arguments, real=attach_or_start._still_stopping):
+        (folder / "go").touch()
+        return real(*arguments)
+
+    monkeypatch.setattr(attach_or_start, "_still_stopping", end_stop_when_late)
+    url = f"dqlite:///app?dir={tmp_path / 'job'}"
+    options = {"archive": str(folder), "launcher": running_first(HELD_AT_THE_STOP)}
+    closer = threading.Thread(target=connect(url, connect_timeout=60, member_options=options).close)
+    closer.start()
+    try:
+        eventually((folder / "stopping").exists)
+        connect(url).close()
+        assert (folder / "go").exists()
+    finally:
+        (folder / "go").touch()
+        closer.join()
 
 
 SILENT = """
