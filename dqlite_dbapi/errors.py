@@ -146,8 +146,11 @@ class IntegrityError(DatabaseError, standard.IntegrityError):
 class DatatypeMismatch(DataError, IntegrityError):
     """A value is no integer where SQLite needs one, as in an INTEGER PRIMARY KEY or a LIMIT.
 
-    `sqlite3` raises `IntegrityError` for it.
+    `sqlite3` raises `IntegrityError` for it. Programs catch one of the two base classes.
     """
+
+
+DatatypeMismatch.__name__ = "DataError"  # as released: libraries map errors by their names
 
 
 class InternalError(DatabaseError, standard.InternalError):

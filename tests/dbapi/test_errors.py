@@ -75,6 +75,7 @@ def test_a_key_of_the_wrong_type_is_an_integrity_error_and_a_data_error(connecti
         connection.execute("INSERT INTO t VALUES ('abc', 'x')")
     assert isinstance(caught.value, dqlite_dbapi.IntegrityError)
     assert isinstance(caught.value, dqlite_dbapi.DataError)
+    assert type(pickle.loads(pickle.dumps(caught.value))).__name__ == "DataError"  # noqa: S301
 
 
 def test_a_hint_is_in_the_note(connection, database):
