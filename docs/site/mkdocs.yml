@@ -119,6 +119,7 @@ nav:
           - reference/errors.md
           - reference/types.md
           - reference/transactions.md
+          - reference/concurrent.md
           - reference/differences-from-sqlite3.md
       - SQLAlchemy and Alembic:
           - reference/dialects.md

@@ -55,6 +55,11 @@ RETRIED_BEGIN = {
     begin.text: lookup(begin.text.removesuffix(" TRANSACTION") + " /*retried*/ TRANSACTION")
     for begin in (BEGIN_BY_MODE["concurrent"], BLOCK_BEGIN_BY_MODE["concurrent"])
 }
+#: For the text of a concurrent BEGIN, retried or not: the one for `ordered_keys=false`.
+UNORDERED_BEGIN = {
+    text: lookup(text.removesuffix(" TRANSACTION") + " /*unordered*/ TRANSACTION")
+    for text in (*RETRIED_BEGIN, *(begin.text for begin in RETRIED_BEGIN.values()))
+}
 #: The default of the argument `begin`.
 DEFAULT_BEGIN = DefaultText("immediate")
 

@@ -262,6 +262,12 @@ class Options:
     # The first release had these two. They have no effect, since members now check statements.
     guard: str = field(default="strict", repr=False, compare=False)
     vacuum: bool = field(default=False, repr=False, compare=False)
+    # New options come last, since programs may pass the others by position.
+    ordered_keys: bool = _option(
+        True,
+        values.BOOLEAN,
+        "false: automatic keys and times of concurrent transactions may commit in any order",
+    )
 
     @property
     def given(self) -> frozenset[str]:

@@ -14,10 +14,12 @@ from dqlite_dbapi.sql import without_values
 _CAPABILITY = '"writers": true'  #: in the description of a member
 _ALL, _OF_ONE = "SELECT dqlite_writers()", "SELECT dqlite_writers(?)"
 _TERMINATE = "SELECT dqlite_terminate(?)"
+_TURNS = "SELECT dqlite_turns(?)"
 _PAUSE, _MIN_AGE = 0.02, 0.1  # seconds
-_CONFLICT_HINT = (
-    "no other session has the write lock now, but writers with begin=concurrent take turns after a"
-    " conflict over keys; shorten their transactions, or raise `busy_timeout`"
+_TURNS_HINT = (
+    "writers with begin=concurrent take turns after a conflict over automatic keys or times; if"
+    " those may commit in any order, set ordered_keys=false for all of these writers, else shorten"
+    " their transactions or raise `busy_timeout`"
 )
 _CONCURRENT_HINT = (
     "with begin=concurrent, idle transactions let others write, but must be retried after a"
@@ -85,15 +87,21 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
     """
     if _CAPABILITY not in session.description:
         return
+    has_turns = session.has_unordered and (yield from read_value(session, _TURNS, database))
+
     for holder in json.loads((yield from read_value(session, _OF_ONE, database))):
         if holder["session"] != session.number:
             error.hint = _lock_of(holder).describe()
             if reason := holder.get("keeps_lock"):
                 error.hint += f"; its transaction cannot be parked, since {reason}"
-            elif session.has_concurrent and not is_concurrent:
+            elif session.has_concurrent and not (is_concurrent or has_turns):
                 error.hint += f"; {_CONCURRENT_HINT}"
-    if error.hint is None and is_concurrent and session.has_concurrent:
-        error.hint = _CONFLICT_HINT
+
+    if has_turns:
+        error.hint = f"{error.hint}; {_TURNS_HINT}" if error.hint else _TURNS_HINT
+    elif error.hint is None and is_concurrent and session.has_concurrent:
+        # The turn may just be passing to the next writer, and older members do not report it.
+        error.hint = f"no other session has the write lock now, but {_TURNS_HINT}"
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:

@@ -408,7 +408,8 @@ def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):
             db.commit()
 
 
-def test_a_wait_for_the_turn_has_a_hint(connect, other):
+@pytest.mark.parametrize("begin", ["concurrent", "deferred"])
+def test_a_wait_for_the_turn_has_a_hint(connect, other, begin):
     db = connect(begin="concurrent")
     db.execute(INSERT)
     db.execute("SELECT count(*) FROM t WHERE n < 0").fetchall()
@@ -418,5 +419,32 @@ def test_a_wait_for_the_turn_has_a_hint(connect, other):
     db.rollback()
     db.execute(INSERT)
     with pytest.raises(dqlite_dbapi.Busy) as caught:
-        connect(begin="concurrent", busy_timeout=1).execute(INSERT)
+        connect(begin=begin, busy_timeout=1).execute(INSERT)
     assert "take turns" in caught.value.hint
+    assert "ordered_keys=false" in caught.value.hint
+
+    db.execute("PRAGMA user_version = 1")  # now it keeps the write lock, too
+    hint = write_lock_error(other).hint
+    assert "has held the write lock" in hint
+    assert "ordered_keys=false" in hint
+
+
+@pytest.mark.parametrize("way", ["implicit", "BEGIN", "block", "run_transaction"])
+def test_without_ordered_keys_a_later_key_may_commit_first(driver, driver_open, other, way):
+    def work(db):
+        db.execute(INSERT)
+        other.executescript(f"BEGIN; {INSERT}; {ADD}; COMMIT")
+        db.execute(ADD)
+
+    db = driver_open(begin="concurrent", ordered_keys=False, autocommit=way != "implicit")
+    if way == "run_transaction":
+        driver.run(db, work)
+    elif way == "block":
+        with db.transaction():
+            work(db)
+    else:
+        if way == "BEGIN":
+            db.execute("BEGIN")
+        work(db)
+        db.commit()
+    assert numbers(other) == [2, 7, 7]

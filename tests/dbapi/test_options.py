@@ -200,6 +200,7 @@ def test_the_fields_of_the_first_release_exist_and_have_no_effect():
     assert parse(options) == options == plain
     names = [field.name for field in dataclasses.fields(Options)]
     assert names.index("guard") > names.index("failover")  # positional arguments of 0.3.0
+    assert names.index("ordered_keys") > names.index("vacuum")  # and of 0.4.0
 
 
 def test_the_page_has_the_declared_defaults_and_help():

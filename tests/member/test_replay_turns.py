@@ -200,3 +200,10 @@ def test_turns_last_while_writers_depend_on_each_other(writers, dependent):
             a.query(sql)
         time.sleep(0.05)
     assert_side_by_side(writers, NEW)
+
+
+def test_turns_are_reported_for_their_database_only(writers):
+    start_turns(writers)
+    writers.begin().query(NEW)
+    names = (writers.database, "another", None)
+    assert [writers.ask_member("SELECT dqlite_turns(?)", name) for name in names] == [1, 0, 0]

@@ -230,3 +230,22 @@ def test_only_a_begin_that_would_be_retried_says_so(make_engine, other, exactly_
         connection.exec_driver_sql(ADD)
     marks = ["/*retried*/" in sql for sql in sent if "/*concurrent*/" in sql]
     assert marks[-2:] == [retries is None, False]
+
+
+@pytest.mark.parametrize(
+    ("query", "options"),
+    [
+        (f"{CONCURRENT}&ordered_keys=false", {}),
+        (f"{CONCURRENT}&ordered_keys=false", {"dqlite_exactly_once": True}),
+        ("?ordered_keys=false", {"dqlite_begin": "concurrent"}),
+    ],
+)
+def test_without_ordered_keys_a_later_request_may_finish_first(make_engine, other, query, options):
+    sessions = sessionmaker(make_engine(query, execution_options=options))
+    with sessions.begin() as waiting:
+        flush_one(waiting)
+        with sessions.begin() as quick:
+            flush_one(quick)
+            quick.execute(sa.text(ADD))
+        waiting.execute(sa.text(ADD))
+    assert numbers(other) == [2, 7, 7]

@@ -29,6 +29,7 @@ struct table_use *use_table(struct footprint *f, uint64_t table)
 	if (f->table_count == MAX_TABLES) { /* the last place stands for all further tables */
 		f->tables[MAX_TABLES - 1].table = 0;
 		f->is_incomplete = true;
+		f->has_unknown_changes = true;
 	}
 	return &f->tables[f->table_count - 1];
 }
@@ -104,6 +105,7 @@ void merge_footprint(struct footprint *into, const struct footprint *from)
 	add_time(into, from->last_time);
 	into->names_rowid |= from->names_rowid;
 	into->is_incomplete |= from->is_incomplete;
+	into->has_unknown_changes |= from->has_unknown_changes;
 }
 
 void clear_footprint(struct footprint *f)
@@ -135,6 +137,19 @@ uint64_t common_lock(const struct footprint *a, const struct footprint *b, enum 
 		}
 	}
 	return 0;
+}
+
+bool may_share_row(const struct footprint *committed, const struct footprint *open)
+{
+	for (const struct table_use *use = open->tables; use < open->tables + open->table_count; use++) {
+		const struct table_use *other = find_table(committed, use->table);
+		bool lacks_rows = other != NULL && other->has_changes && (use->has_more_rows || other->has_more_rows);
+		if (use->has_changes && (lacks_rows || committed->has_unknown_changes || open->has_unknown_changes)) {
+			return true;
+		}
+	}
+	/* Two upserts that both create the row have only its unique value in common. */
+	return common_lock(committed, open, ROW_LOCK) != 0 || common_lock(committed, open, VALUE_LOCK) != 0;
 }
 
 static bool may_see(const struct table_use *one, const struct table_use *other)

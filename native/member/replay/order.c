@@ -104,6 +104,9 @@ void mark_contended(struct connection *c)
 	const struct order *o = &c->replay->order;
 	const struct footprint *writers[] = { &o->held, &o->by_time.footprint, &o->predecessors, NULL };
 	struct store *store = c->view->store;
+	if (o->is_unordered) {
+		return;
+	}
 	pthread_mutex_lock(&mutex);
 	if (store->contended == NULL) {
 		store->contended = calloc(1, sizeof(struct contended));
@@ -154,6 +157,20 @@ bool has_exclusive_turn(struct connection *c)
 	bool is_so = c->replay->order.has_turn && now_ms() < c->view->store->contended->exclusive_until;
 	pthread_mutex_unlock(&mutex);
 	return is_so;
+}
+
+bool is_turn_taken(const char *database)
+{
+	bool is_taken = false;
+	pthread_mutex_lock(&mutex);
+	for (const struct replay_state *r = listed; r != NULL; r = r->order.next) {
+		const struct store *store = r->connection->view->store;
+		if (strcmp(store->name, database) == 0) {
+			is_taken |= r->order.has_turn || contended_until(store->contended, &r->order.held) > now_ms();
+		}
+	}
+	pthread_mutex_unlock(&mutex);
+	return is_taken;
 }
 
 /* Whether the running request could have led to a conflict without turns: the transaction has a key or a time already, and comes to depend
@@ -241,6 +258,7 @@ void end_footprint(struct connection *c)
 	forget_overtakers(&o->by_time);
 	clear_footprint(&o->predecessors);
 	o->has_turn = o->is_dependent = o->is_slow = false;
+	o->is_unordered = false;
 	o->requests = 0;
 	o->is_followed = false;
 	c->replay->request.has_released = true;
@@ -293,6 +311,10 @@ void note_overtaking(struct connection *c)
 		if (is_contended) {
 			merge_footprint(&o->predecessors, committed);
 		}
+		/* A row that it has changed still orders its keys and times, as PostgreSQL's lock would: not every writer waits for that row. */
+		if (o->is_unordered && !may_share_row(committed, &o->held)) {
+			continue;
+		}
 		if (has_later_key(committed, &o->held)) {
 			add_overtaker(&o->by_key, &o->held, committed);
 		}
@@ -344,11 +366,16 @@ sqlite3_int64 highest_reserved(struct connection *c, uint64_t table)
 
 /* --- what a request has to wait for --------------------------------------------------------------- */
 
+static bool would_overtake(const struct footprint *later, const struct order *earlier)
+{
+	return !earlier->is_unordered && has_later_key(later, &earlier->held);
+}
+
 /* Nobody waits for the rows of a transaction with later keys, which has to commit later; nor for one that cannot commit. */
 static bool holds_against(const struct order *holder, const struct order *o, uint64_t lock)
 {
 	return lock != 0 && !holder->by_key.is_dependent &&
-	       (lock == holder->lock || (has_lock(&holder->held, lock) && !has_later_key(&holder->held, &o->held)));
+	       (lock == holder->lock || (has_lock(&holder->held, lock) && !would_overtake(&holder->held, o)));
 }
 
 struct connection *holder_of(struct connection *c, uint64_t lock)
@@ -365,7 +392,7 @@ struct connection *holder_of(struct connection *c, uint64_t lock)
 
 static bool follows(const struct order *o, const struct order *other)
 {
-	return has_later_key(&o->held, &other->held) || has_later_key(&o->pending, &other->held);
+	return would_overtake(&o->held, other) || would_overtake(&o->pending, other);
 }
 
 static uint64_t lock_against(const struct order *o, struct replay_state *r, enum wait_reason reason, uint64_t table)
@@ -381,7 +408,7 @@ static uint64_t lock_against(const struct order *o, struct replay_state *r, enum
 		waits = follows(o, other) && (are_dependent(&o->held, &other->held) || are_dependent(&o->pending, &other->held));
 	} else if (reason == FOR_EARLIER_KEY) {
 		bool is_behind = other->requests <= o->requests && now_ms() - r->connection->run->writing.answered_at < BRIEF_WAIT_MS;
-		waits = (is_behind || other->is_resuming) && follows(o, other) && !has_later_key(&other->held, &o->held);
+		waits = (is_behind || other->is_resuming) && follows(o, other) && !would_overtake(&other->held, o);
 	} else {
 		const struct table_use *use = find_table(&other->held, table);
 		waits = use != NULL && use->first_chosen != ALL_KEYS;

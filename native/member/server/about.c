@@ -157,6 +157,14 @@ static void size(sqlite3_context *context, int count, sqlite3_value **values)
 	}
 }
 
+/* dqlite_turns(database): 1 if its concurrent writers are taking turns; 0 if not, or if it is not the caller's. */
+static void turns(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count;
+	const char *name = (const char *)sqlite3_value_text(values[0]);
+	sqlite3_result_int(context, name != NULL && may_read(caller_of(context), name) && is_turn_taken(name));
+}
+
 static const struct {
 	const char *name;
 	int arguments;
@@ -181,6 +189,7 @@ static const struct {
 	{ "dqlite_sizes", 1, list_sizes },
 	{ "dqlite_statements", 0, list_statements },
 	{ "dqlite_terminate", 1, terminate_session },
+	{ "dqlite_turns", 1, turns },
 	{ "dqlite_usage", 0, tell_usage },
 	{ "dqlite_verify", 3, request_checksum },
 	{ "dqlite_writers", 0, list_writers },
