@@ -29,7 +29,7 @@ SERVICE = {
     "service-eight": "eight statements",
     "service-call": "a call of 20 ms after the flush",
     "service-slow": "one request in 100 takes a second",
-    "service-lines": "add a row and count one's own, three times",
+    "service-lines": "add a row and count one's own, three times (ordered_keys=false)",
 }
 #: With TLS and passwords on both sides. Cursors are in autocommit, unless they commit.
 SECURED = {

@@ -137,7 +137,7 @@ def _eight_statements(session: Session) -> None:
 
 
 def _add_lines(session: Session) -> None:
-    """Add a row and count this thread's rows, three times: such transactions take turns."""
+    """Add a row and count this thread's rows, three times. With ordered keys, that takes turns."""
     writer = threading.get_native_id()
     for _ in range(LINES):
         session.add(Line(writer=writer))
@@ -148,6 +148,14 @@ def _order_and_wait(session: Session, seconds: float) -> None:
     _place_order(session)
     session.flush()
     time.sleep(seconds)
+
+
+def _with_network(engine: sa.Engine) -> sa.Engine:
+    """Return an engine with the same pool, and a network's delay before each request."""
+    distant = engine.execution_options()
+    for name in ("before_cursor_execute", "commit"):
+        sa.event.listen(distant, name, lambda *_: time.sleep(NETWORK))
+    return distant
 
 
 class Contestant:
@@ -161,10 +169,11 @@ class Contestant:
         self._window = 0.0  # seconds
         self._failures: list[Exception] = []
         self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
-        # The same pool, as if there were a network between it and the server.
-        self._distant = self._engine.execution_options()
-        for name in ("before_cursor_execute", "commit"):
-            sa.event.listen(self._distant, name, lambda *_: time.sleep(NETWORK))
+        self._distant = _with_network(self._engine)
+        self._unordered = self._distant
+        if "begin=concurrent" in url:
+            engine = sa.create_engine(f"{url}&ordered_keys=false", pool_size=16, max_overflow=0)
+            self._unordered = _with_network(engine)
 
     def prepare(self, _n: int, _m: int) -> Reply:
         """Make the tables, when the server has all its copies."""
@@ -181,9 +190,10 @@ class Contestant:
 
     def warm(self, _n: int, threads: int) -> Reply:
         """Open the connections, and let SQLAlchemy compile its statements."""
-        with ExitStack() as stack:
-            for _ in range(threads):
-                stack.enter_context(self._engine.connect())
+        for engine in (self._engine, self._unordered):
+            with ExitStack() as stack:
+                for _ in range(threads):
+                    stack.enter_context(engine.connect())
         self._insert()
         self._unit_of_work()
         gc.freeze()
@@ -256,26 +266,32 @@ class Contestant:
 
     def service_lines(self, begin: int, threads: int) -> Reply:
         """Three INSERTs, each with a read of that table."""
-        return self._serve(_add_lines, begin, threads)
+        return self._serve(_add_lines, begin, threads, self._unordered)
 
     def service_sleeper(self, begin: int, threads: int) -> Reply:
         """The first process has one request that sleeps after its flush; the others are timed."""
         if PROCESS:
             return self._serve(_place_order, begin, threads)
         time.sleep(max(begin / 1000 - time.monotonic(), 0))
-        self._request(lambda session: _order_and_wait(session, SLEEP))
+        self._request(lambda session: _order_and_wait(session, SLEEP), self._distant)
         return {"made": 1, "calls": 0, "laps": []}
 
-    def _serve(self, work: Callable[[Session], object], begin: int, threads: int) -> Reply:
+    def _serve(
+        self,
+        work: Callable[[Session], object],
+        begin: int,
+        threads: int,
+        engine: sa.Engine | None = None,
+    ) -> Reply:
         self._failures.clear()
-        reply = self._repeat(lambda: self._request(work), begin, threads)
+        reply = self._repeat(lambda: self._request(work, engine or self._distant), begin, threads)
         return {**reply, "repeated": len(self._failures)}
 
-    def _request(self, work: Callable[[Session], object]) -> None:
+    def _request(self, work: Callable[[Session], object], engine: sa.Engine) -> None:
         """Commit `work`; repeat it after a conflict, or if the database was locked."""
         while True:
             try:
-                with Session(self._distant) as session, session.begin():
+                with Session(engine) as session, session.begin():
                     work(session)
                 return
             except sa.exc.OperationalError as error:
