@@ -13,11 +13,20 @@ import pytest
 from tests.faults.matrix.plans import USUAL, Choice, plan
 from tests.faults.matrix.report import line
 from tests.faults.matrix.runner import run_pair
+from tests.faults.matrix.workloads.serial import KEY_MODES
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("fault", ["kill leader", "stop leader", "membership change"])
-def test_concurrent_transactions_are_serializable(fault, tmp_path):
+@pytest.mark.parametrize(
+    ("fault", "keys"),
+    [
+        *(("kill leader", keys) for keys in KEY_MODES),
+        ("stop leader", "ordered"),
+        ("membership change", "ordered"),
+    ],
+)
+def test_concurrent_transactions_are_serializable(fault, keys, tmp_path, monkeypatch):
+    monkeypatch.setenv("KEYS", keys)
     [pair] = plan(
         [Choice(USUAL, "serial", fault)],
         seconds=10,

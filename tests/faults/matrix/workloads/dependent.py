@@ -21,11 +21,15 @@ LAST_BALANCE = "SELECT balance FROM ledger ORDER BY id DESC LIMIT 1"
 class Dependent:
     """Statements in the open transaction of a connection."""
 
-    def __init__(self, connection: Connection[Any], chance: random.Random) -> None:
+    def __init__(
+        self, connection: Connection[Any], chance: random.Random, *, ordered_keys: bool = True
+    ) -> None:
         self._connection, self._chance = connection, chance
+        self._has_ordered_keys = ordered_keys
 
     def pay(self) -> None:
         """Add a row with a running balance."""
+        self._keep_order()
         amount, kind = self._chance.randint(1, 99), self._chance.random()
         insert = "INSERT INTO ledger (amount, balance)"
         if kind < 0.7:
@@ -37,8 +41,9 @@ class Dependent:
             self._do(f"{insert} VALUES (?, ?)", amount, amount + balance)
 
     def revise(self) -> None:
-        """Change a row and add to its history, in either order."""
-        key, inserts_first = self._chance.randrange(ROWS), self._chance.random() < 0.5
+        """Change a row and add to its history, in either order if keys are ordered."""
+        key = self._chance.randrange(ROWS)
+        inserts_first = self._chance.random() < 0.5 and self._has_ordered_keys
         update = "UPDATE document SET version = version + 1 WHERE id = ?"
         version = "SELECT version + ? FROM document WHERE id = ?"
         if not inserts_first:
@@ -49,6 +54,7 @@ class Dependent:
 
     def number(self) -> None:
         """Insert a row, and number it by the count of those before it."""
+        self._keep_order()
         key = self._do("INSERT INTO invoice (number) VALUES (NULL)").lastrowid
         [(count,)] = self._do("SELECT count(*) FROM invoice WHERE id < ?", key)
         self._do("UPDATE invoice SET number = ? WHERE id = ?", count, key)
@@ -74,6 +80,11 @@ class Dependent:
             except Error:
                 with suppress(Error):
                     self._do("ROLLBACK TO item")
+
+    def _keep_order(self) -> None:
+        """Without ordered keys, update a shared row first, as the manual advises."""
+        if not self._has_ordered_keys:
+            self._do("UPDATE wallet SET money = money WHERE id = 0")
 
     def _do(self, sql: str, *values: object) -> Any:
         cursor = self._connection.execute(sql, values)

@@ -1,8 +1,12 @@
-"""Concurrent transactions that collide on purpose, beside ordinary ones, migrations and locks."""
+"""Concurrent transactions that collide on purpose, beside ordinary ones, migrations and locks.
+
+The variable `KEYS` is one of `KEY_MODES`: see tests/faults/README.md.
+"""
 
 from __future__ import annotations
 
 import itertools
+import os
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -21,9 +25,10 @@ from tests.faults.matrix.checkers.serial_order import (
     check_serial_order,
 )
 from tests.faults.matrix.history import FAIL, Operation
-from tests.faults.matrix.workloads.base import Workload
-from tests.faults.matrix.workloads.clients import PATIENCE
+from tests.faults.matrix.workloads.base import Verdict, Workload
+from tests.faults.matrix.workloads.clients import PATIENCE, Target
 from tests.faults.matrix.workloads.dependent import KINDS, Dependent
+from tests.faults.matrix.workloads.replays import ReplayCounter
 
 ACCOUNTS, NAMES, WORDS = 40, 120, 30
 SCHEMA = (
@@ -56,6 +61,7 @@ TABLES = (
 BEGINS = ("BEGIN",) * 10 + ("BEGIN IMMEDIATE", "BEGIN DEFERRED")
 SHORT_TIMEOUT = 0.2  #: the `busy_timeout` of some clients, in seconds
 PHASE = 20  #: operations for which all clients do the same kind of work, so that they collide
+KEY_MODES = ("ordered", "unordered", "mixed", "own")
 #: Runs the statements of a transaction.
 Job = Callable[[Connection[Any], Attempt, random.Random], None]
 
@@ -65,6 +71,7 @@ class Work:
 
     def __init__(self, connection: Connection[Any], attempt: Attempt, chance: random.Random):
         self._cursor, self._attempt, self._chance = connection.cursor(), attempt, chance
+        self._has_ordered_keys = connection.options.ordered_keys
 
     def do(self, sql: str, *values: object, rows: Sequence[Sequence[object]] = ()) -> Any:
         """Run a statement, often after a pause in which others may write; its answer."""
@@ -108,11 +115,13 @@ class Work:
     def _as_told(self, table: str, *rows: Sequence[object]) -> None:
         """Have SQLite store the keys and values that the member has chosen in the last step.
 
-        Keys may have gaps, but no earlier commit may have a higher one.
+        Keys may have gaps. If they are ordered, no earlier commit may have a higher one.
         """
         marks = ", ".join("?" * len(rows[0]))
         self._attempt.steps[-1] = Step(f"INSERT INTO {table} VALUES ({marks})", rows, len(rows))
-        self._attempt.steps.append(Step(f"SELECT id FROM {table} WHERE id > ?", [rows[-1][:1]], []))
+        if self._has_ordered_keys:
+            higher = Step(f"SELECT id FROM {table} WHERE id > ?", [rows[-1][:1]], [])
+            self._attempt.steps.append(higher)
 
     def _account(self) -> int:
         return self._chance.randrange(ACCOUNTS)
@@ -189,11 +198,35 @@ class Work:
         self._lost_update()
 
 
-def with_place(action: Callable[[Work], object]) -> Job:
+class OwnKeysWork(Work):
+    """The program chooses all keys and times, so nothing starts turns."""
+
+    def _key(self) -> int:
+        return self._chance.getrandbits(48)
+
+    def _add_parent(self) -> None:
+        key = self._key()
+        name = self._chance.randrange(NAMES)
+        if self.do("INSERT INTO parent VALUES (?, ?, ?)", key, name, self._word()) == 1:
+            self.do("INSERT INTO child VALUES (?, ?, 1) RETURNING *", self._key(), key)
+
+    def _add_child(self) -> None:
+        name = self._chance.randrange(NAMES)
+        for (key,) in self.do("SELECT id FROM parent WHERE name = ?", name):
+            self.do("INSERT OR REPLACE INTO child VALUES (?, ?, 2)", self._key(), key)
+
+    def _draw(self) -> None:
+        self.do("INSERT INTO luck VALUES (?, 0, ?, 0)", self._key(), self._word())
+
+    def _add_note(self) -> None:
+        self.do("INSERT INTO note VALUES (?, ?)", self._key(), self._word())
+
+
+def with_place(action: Callable[[Work], object], kind: type[Work] = Work) -> Job:
     """Return a job that SQLite will repeat."""
 
     def job(connection: Connection[Any], attempt: Attempt, chance: random.Random) -> None:
-        work = Work(connection, attempt, chance)
+        work = kind(connection, attempt, chance)
         action(work)
         work.take_place()
 
@@ -205,7 +238,7 @@ def without_place(action: Callable[[Dependent], object]) -> Job:
 
     def job(connection: Connection[Any], attempt: Attempt, chance: random.Random) -> None:
         connection.execute("INSERT INTO places VALUES (?, NULL)", (attempt.name,))
-        action(Dependent(connection, chance))
+        action(Dependent(connection, chance, ordered_keys=connection.options.ordered_keys))
 
     return job
 
@@ -222,10 +255,6 @@ def holding_write_lock(connection: Connection[Any]) -> Iterator[None]:
             connection.rollback()
 
 
-#: The job of each phase.
-JOBS = [job for kind in KINDS for job in (with_place(Work.mix), without_place(kind))]
-
-
 class SerialWorkload(Workload):
     """Answers and rows are those of transactions that run one by one, in the order of commits."""
 
@@ -233,15 +262,43 @@ class SerialWorkload(Workload):
     schema = SCHEMA + invariants.SCHEMA
     _busy_timeouts = itertools.cycle((5.0, 5.0, 5.0, SHORT_TIMEOUT))
 
+    def __init__(self, target: Target, **options: Any) -> None:
+        super().__init__(target, **options)
+        self._keys = os.environ.get("KEYS", "ordered")
+        if self._keys not in KEY_MODES:
+            raise ValueError(f"KEYS is {self._keys!r}; it must be one of {', '.join(KEY_MODES)}")
+        self._work = OwnKeysWork if self._keys == "own" else Work
+        self._replays = ReplayCounter(target)
+
+        # Four in a row, so that each setting meets each of the timeouts.
+        settings = {"unordered": [False], "mixed": [False] * 4 + [True] * 4}
+        self._ordered_keys = itertools.cycle(settings.get(self._keys, [True]))
+
+    def start(self) -> None:
+        """Start the clients, and count their replays."""
+        super().start()
+        self._threads.append(self._replays.start(self.stopped))
+
+    def check(self) -> Verdict:
+        """Add the number of replayed statements, which shows how much transactions overlapped."""
+        verdict = super().check()
+        verdict.counts["replayed"] = self._replays.statements
+        return verdict
+
     def make_client(self) -> Connection[Any]:
         """Connect with the option. Every fourth client soon stops waiting for rows and the lock."""
-        return self.target.connect(begin="concurrent", busy_timeout=next(self._busy_timeouts))
+        return self.target.connect(
+            begin="concurrent",
+            busy_timeout=next(self._busy_timeouts),
+            ordered_keys=next(self._ordered_keys),
+        )
 
     def step(self, process: int, client: Connection[Any], chance: random.Random) -> None:
         """Run a transaction in one of the ways that programs have, or two under a named lock."""
-        kind, job = chance.random(), JOBS[len(self.history) // PHASE % len(JOBS)]
+        kind = chance.random()
+        job = self._job_for(client)
         if kind < 0.01:
-            self._retried(process, client, "migration", with_place(Work.migrate))
+            self._retried(process, client, "migration", with_place(Work.migrate, self._work))
         elif kind < 0.04:
             self._under_named_lock(process, client)
         elif kind < 0.05:
@@ -265,6 +322,18 @@ class SerialWorkload(Workload):
     def is_excused(self, error: BaseException) -> bool:
         """No fault makes SQLite reject a statement."""
         return isinstance(error, OperationalError) and error.code != 1
+
+    def _job_for(self, client: Connection[Any]) -> Job:
+        """Return the job of the present phase. SQLite repeats those of every other phase."""
+        phase = len(self.history) // PHASE
+        if phase % 2 == 0 or self._keys == "own":
+            return with_place(Work.mix, self._work)
+
+        kind = KINDS[phase // 2 % len(KINDS)]
+        is_beside_ordered = self._keys == "mixed" and not client.options.ordered_keys
+        if is_beside_ordered and kind in (Dependent.pay, Dependent.number):
+            kind = Dependent.revise  # ordered clients update no shared row for those two
+        return without_place(kind)
 
     def _run(self, process: int, attempts: list[Attempt], job: Job, client: Any) -> Attempt:
         attempts.append(Attempt(f"{process}-{self.next_number(process)}", []))
