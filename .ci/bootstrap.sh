@@ -3,8 +3,8 @@
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
-# only installs FUSE's library and the programs that make file systems, `network` only `ip`,
-# `valgrind` only that, and `containers` only the programs with which docker.sh installs Debian.
+# only installs FUSE's library and the programs that make file systems, `network` only `ip` and
+# `mkfs.ext4`, `valgrind` only that, and `containers` only the programs with which docker.sh installs Debian.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -60,6 +60,7 @@ missing_packages() {
     if [ "$extra" = network ]; then
         # Without root, the tests that need it are skipped.
         [ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || echo iproute2
+        [ "$(id -u)" -ne 0 ] || command -v mkfs.ext4 >/dev/null || echo e2fsprogs
         return
     fi
     if [ "$extra" = valgrind ]; then

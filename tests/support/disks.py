@@ -53,6 +53,13 @@ def repair(folder: Path, pid: int, failure: str) -> None:
         resource.prlimit(pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
 
 
+def is_written(path: Path) -> bool:
+    """Whether all blocks of a file were written. Those that are only reserved count as holes."""
+    with path.open("rb", buffering=0) as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # cached ones would not
+        return file.seek(0, os.SEEK_HOLE) == path.stat().st_size
+
+
 @contextmanager
 def tmpfs(path: Path, size: int) -> Iterator[None]:
     """Make a directory and mount a file system of `size` bytes there."""

@@ -19,7 +19,6 @@ FILE_SYSTEMS = {
     "btrfs": ("mkfs.btrfs -q", "loop,nodiscard"),
 }
 DISK = 1 << 30  #: bytes; only what is written takes room
-BLOCK = 4096  #: bytes that a disk writes as a whole
 KEPT = (0.0, 0.5, 1.0, 0.9)  #: the shares of a disk's cache that power cuts leave
 #: What differs from run to run in a name: the random part of a temporary one, and numbers.
 _VARYING = re.compile(r"(?<=[/-]tmp)\w{8}|[0-9a-f]{12,}|\d+")
@@ -137,8 +136,14 @@ class PowerCuts:
     system's own recovery runs when the image is mounted again.
     """
 
-    def __init__(self, work: Path, file_system: str, cuts: int, chance: random.Random) -> None:
-        """`cuts`: how many there are in a situation; every fourth is followed by a second one."""
+    def __init__(
+        self, work: Path, file_system: str, cuts: int, sector: int, chance: random.Random
+    ) -> None:
+        """`cuts`: how many there are in a situation; every fourth is followed by a second one.
+
+        `sector`: bytes that a disk writes as a whole.
+        """
+        self._sector = sector
         self._work, self._cuts, self._chance = work, cuts, chance
         self._make, self._options = FILE_SYSTEMS[file_system]
         self._judged = 0
@@ -197,8 +202,8 @@ class PowerCuts:
                         each.apply(flushed)
             copy_folder(flushed, state)
             for write in (each for cache in caches.values() for each in cache):
-                for at in range(0, len(write.data), BLOCK):
+                for at in range(0, len(write.data), self._sector):
                     if self._chance.random() < moment.kept:
-                        block = write.data[at : at + BLOCK]
+                        block = write.data[at : at + self._sector]
                         write._replace(number=write.number + at, data=block).apply(state)
             yield moment

@@ -10,6 +10,7 @@ import filecmp
 import os
 import shutil
 import sqlite3
+import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +29,7 @@ from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_rows, 
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
 from tests.faults.small import SMALL
+from tests.support.disks import is_written
 from tests.support.interposer import Interposer
 from tests.support.leaders import change_leader
 from tests.support.pools import wait_until
@@ -43,6 +45,7 @@ class Situation:
     members = 1
     spare_disks = 0
     spread = 0  #: for long runs of operations of one sort, see `Kills`
+    sector = 4096  #: bytes that a disk writes as a whole
 
     @property
     def shape(self) -> str:
@@ -144,6 +147,31 @@ class Writing(Situation):
             _write_until(stage, lambda: any(history.glob(large)))
             _write_until(stage, lambda: any(history.glob("*.before")))
         assert any(history.glob(small))
+
+
+class ZeroFilled(Situation):
+    """Clients write to segments that were filled with zeros, so no journal hides a torn write."""
+
+    sector = 512
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return {"kept_log": 8 << 20}  # so that most flushes are those of commits
+
+    def play(self, stage: Stage) -> None:
+        self.found(stage)
+        directory = stage.directory(0)
+        while not (directory / "open-6").exists():  # the first three are not filled
+            stage.write(50_000)
+
+        command = ["findmnt", "-no", "FSTYPE", "--target", directory]
+        if subprocess.check_output(command, text=True).strip() in ("ext4", "xfs"):
+            assert is_written(directory / "open-4")
+
+        with stage.watch(*range(self.members)), ThreadPoolExecutor(4) as clients:
+            list(clients.map(lambda _: stage.write(), range(25)))
 
 
 class InParts(Situation):
@@ -553,6 +581,8 @@ SITUATIONS: dict[str, Situation] = {
     "founding-by-id": Founding(1, node_id=1),
     "single": Writing(1),
     "three": Writing(3),
+    "zeros": ZeroFilled(3),
+    "zeros-alone": ZeroFilled(1),
     "parts": InParts(3),
     "parts-alone": InParts(1),
     "parts-to-base": FollowingParts(1),

@@ -22,6 +22,7 @@ from tests.support.crashes import crashes
 
 KILL = "kill"
 TRIED, SECOND = "outages", "in a repair"
+TORN = "torn writes"
 MAX_KEPT = 3  #: states of a trial that are kept because something was wrong
 
 
@@ -69,7 +70,7 @@ class _Trial:
         self._outage = (
             Kills(work, plan.repeats, plan.only, self._situation.spread)
             if plan.outage == KILL
-            else PowerCuts(work, plan.outage, plan.cuts, chance)
+            else PowerCuts(work, plan.outage, plan.cuts, self._situation.sector, chance)
         )
 
     def counts(self) -> Counter[str]:
@@ -120,6 +121,7 @@ class _Trial:
         )
         run = self._run(state, known, action)
         self._counts[TRIED] += 1
+        self._counts[TORN] += run.stage.has_said("ends in an unfinished write")
         self._report(run, state, text)
         return run
 
