@@ -20,6 +20,7 @@ from dqlite_dbapi import (
     run_transaction,
     was_applied,
 )
+from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.restore import restore_file, survey
 from tests.faults.lost_entries import PATIENCE, depose
@@ -223,7 +224,42 @@ def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
 
 
 @pytest.mark.slow
-def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
+@pytest.mark.parametrize(
+    ("changes", "listed"),
+    [
+        (["UPDATE u SET a = a + 1"] * 3, (50, Kind.UPDATED)),
+        (["UPDATE u SET a = 1 WHERE a = 0", "DELETE FROM u"], (50, Kind.DELETED)),
+        (["DELETE FROM u WHERE a > 0", "UPDATE u SET a = 1"], (49, Kind.DELETED)),
+        (
+            ["UPDATE u SET a = a + 1", "DELETE FROM u WHERE a < 30"],
+            (50, Kind.DELETED | Kind.UPDATED),
+        ),
+    ],
+)
+def test_commits_of_many_rows_share_an_entry_and_a_landmark(scene, changes, listed):
+    reader, first, *writers = (scene.open() for _ in range(2 + len(changes)))
+    reader.execute("CREATE TABLE u AS SELECT key AS a FROM json_each(?)", [str([0] * 50)])
+    before = one(reader, "SELECT dqlite_index()")
+
+    scene.freeze()
+    calls = [scene.insert_later(first, 1)]  # the others wait for its entry
+    for number, (writer, change) in enumerate(zip(writers, changes, strict=True), 2):
+        writer.execute("BEGIN")
+        writer.execute(change)
+        writer.execute("INSERT INTO t (id) VALUES (?)", [number])
+        calls.append(scene.later(writer.commit))
+        scene.wait_for_row(number)
+    scene.thaw()
+    for call in calls:
+        call.result()
+
+    assert one(reader, "SELECT dqlite_index()") == before + 2
+    own = [each for each in survey(reader.options).landmarks if each.database == scene.database]
+    assert [(each.rows, each.kind) for each in own] == [listed]
+
+
+@pytest.mark.slow
+def test_going_back_before_a_large_delete_keeps_all_that_was_acknowledged(tmp_path):
     with LocalCluster(3, **PATIENT) as cluster, ExitStack() as stack:
         scene = Scene(cluster, "app", stack)
         connection = scene.open()

@@ -12,7 +12,7 @@
 enum {
 	MOST_IN_BATCH = 1024,    /* pages */
 	MOST_UNCONFIRMED = 2048, /* pages, from which on the next writer waits */
-	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/log/packed_segment.py), which needs a time of its own */
+	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/log/packed_segment.py) */
 };
 
 struct replication_callbacks replication_callbacks;
@@ -47,9 +47,19 @@ static void free_if_empty(struct line *line)
 	}
 }
 
-static bool is_landmark(unsigned changed_by, sqlite3_int64 changed_rows)
+/* The history lists a batch with the rows of its largest commit, and with the actions of only its landmarks, if it has any. */
+static void add_changed_rows(struct batch *batch, const struct commit_state *commit)
 {
-	return (changed_by & ACTION_DROP) != 0 || changed_rows >= MANY_ROWS;
+	bool is_landmark = commit->changed_rows >= MANY_ROWS;
+	bool has_landmark = batch->changed_rows >= MANY_ROWS;
+	if (is_landmark == has_landmark) {
+		batch->changed_by |= commit->changed_by;
+	} else if (is_landmark) {
+		batch->changed_by = commit->changed_by;
+	}
+	if (commit->changed_rows > batch->changed_rows) {
+		batch->changed_rows = commit->changed_rows;
+	}
 }
 
 static bool add_receipt(struct batch *batch, struct connection *c)
@@ -62,7 +72,7 @@ static struct batch *batch_for(struct line *line, struct connection *c, const st
 {
 	struct batch *last = line->first == NULL ? NULL : line->last;
 	if (last != line->first && last->pages + commit->pages <= MOST_IN_BATCH && part == 0 && !commit->changes_header &&
-	    !is_landmark(last->changed_by, last->changed_rows) && !is_landmark(c->commit->changed_by, c->commit->changed_rows)) {
+	    ((last->changed_by | c->commit->changed_by) & ACTION_DROP) == 0) {
 		return add_receipt(last, c) ? last : NULL;
 	}
 	struct batch *batch = calloc(1, sizeof *batch);
@@ -100,8 +110,7 @@ static struct line *line_up(struct connection *c, const struct commit *commit)
 	line->pages += commit->pages;
 	add_tables(&batch->tables, &c->commit->written);
 	batch->changes_header |= commit->changes_header;
-	batch->changed_by |= c->commit->changed_by;
-	batch->changed_rows = c->commit->changed_rows > batch->changed_rows ? c->commit->changed_rows : batch->changed_rows;
+	add_changed_rows(batch, c->commit);
 	c->commit->answer.first_commit = c->commit->answer.first_commit != 0 ? c->commit->answer.first_commit : batch->serial;
 	return line;
 }
