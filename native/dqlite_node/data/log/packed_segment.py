@@ -10,12 +10,12 @@ import codecs
 import hashlib
 import json
 import os
-import zlib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.wire.log import PAGE, Elapsed, Kind, Transaction
+from dqlite_node.data.log.compression import deflate, inflate
 from dqlite_node.errors import ArchiveError, FileDamaged
 
 _PLAIN, _ENCRYPTED = b"dqpart\1\0", b"dqpart\1\1"  #: magic numbers
@@ -24,7 +24,6 @@ _CLOCKS, _CHUNKS = "clocks", "places"
 #: Stored as the kind of a transaction's chunk. Earlier releases would apply the chunk as a whole
 #: transaction; they fail at this text instead, and show it.
 _CHUNK_KIND = "a large transaction, which needs a later release of dqlite-python"
-_ZLIB_LEVEL = 1  #: zlib's level; others take several times as long for a tenth less
 
 
 class WrongKey(FileDamaged):
@@ -60,8 +59,7 @@ class Codec:
 
         `content` comes in chunks, so that it need not be in memory twice.
         """
-        packer = zlib.compressobj(_ZLIB_LEVEL if compresses else zlib.Z_NO_COMPRESSION)
-        packed = [*map(packer.compress, content), packer.flush()]
+        packed = list(deflate(content, compresses=compresses))
         if self._cipher is None:
             digest = hashlib.sha256()
             for chunk in packed:
@@ -77,7 +75,7 @@ class Codec:
         if kind == _PLAIN and self._cipher is not None:  # anybody could have written it
             raise WrongKey(f"{name} is not encrypted; with a key, all of an archive has to be")
         if kind == _PLAIN and hashlib.sha256(rest[:-_SUM]).digest() == rest[-_SUM:]:
-            return zlib.decompress(rest[:-_SUM])
+            return inflate(rest[:-_SUM])
         if kind != _ENCRYPTED or len(rest) < _NONCE:
             raise FileDamaged(f"{name} is damaged")
         if self._cipher is None:
@@ -88,7 +86,7 @@ class Codec:
             packed = self._cipher.decrypt(rest[:_NONCE], rest[_NONCE:], name.encode())
         except InvalidTag:
             raise WrongKey(f"{name} is damaged, or was encrypted with another key") from None
-        return zlib.decompress(packed)
+        return inflate(packed)
 
 
 def _read_key(path: Path) -> bytes:
