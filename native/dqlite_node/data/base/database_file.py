@@ -9,11 +9,13 @@ from pathlib import Path
 
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import PAGE, is_tombstone, listed_pages
-from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.binding.libdqlite import page_sums, write_back
 from dqlite_node.data.directory.file_errors import read_whole, reading
 
 BATCH_PAGES = 256  #: pages in one write
 SYNC_BYTES = 1 << 20  #: Sync after this many bytes, so that writes of the log are not delayed.
+#: Scattered writes behind which a commit may have to wait. A cloud volume takes 3,000 a second.
+MAX_QUEUED_WRITES = 12
 
 
 def sums_of(path: Path) -> Path:
@@ -35,17 +37,24 @@ class DatabaseFile:
     def __init__(self, path: Path) -> None:
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
         self._files = [os.open(each, flags, 0o600) for each in (path, f"{path}.sums")]
-        self._unsynced = 0
+        self._unsynced = 0  # bytes
+        self._queued_writes = 0
 
     def write(self, number: int, content: bytes) -> None:
         """Write consecutive pages, starting at page `number` (counted from 1)."""
         pages, sums = self._files
         _write_all(pages, content, (number - 1) * PAGE)
         _write_all(sums, page_sums(content), (number - 1) * 4)
+
         self._unsynced += len(content)
+        self._queued_writes += 1
         if self._unsynced >= SYNC_BYTES:
             os.fdatasync(pages)
             self._unsynced = 0
+            self._queued_writes = 0
+        elif self._queued_writes >= MAX_QUEUED_WRITES:
+            write_back(pages)
+            self._queued_writes = 0
 
     def write_pages(self, numbers: Sequence[int], pages: Mapping[int, memoryview]) -> None:
         """Write the `pages` with the given `numbers`, which must be in ascending order."""

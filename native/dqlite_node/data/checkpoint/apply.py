@@ -55,7 +55,7 @@ from dqlite_node.data.log.snapshots import (
 )
 from dqlite_node.errors import NodeStartError
 
-BATCH_BYTES = 16 << 20  #: log bytes per checkpoint; one segment or transaction may exceed it
+BATCH_BYTES = 32 << 20  #: log bytes per checkpoint; one segment or transaction may exceed it
 SYNC_BATCH = 8  #: databases; each uses two of the member's reserved descriptors
 #: Bytes of the log retained for offline members: an eighth of the databases, within these bounds.
 MIN_KEPT, MAX_KEPT = 32 << 20, 256 << 20
@@ -172,8 +172,8 @@ class Base:
     def follow(self, committed: int, lag: int | None = None) -> bool:
         """Checkpoint the oldest entries up to `committed`; return whether any were applied.
 
-        `lag`: bytes of log to leave unapplied, by default the smaller of `kept_log` and MIN_KEPT.
-        The files are that far behind the live databases.
+        `lag`: bytes of log to wait for, by default the smaller of `kept_log` and MIN_KEPT. A page
+        that many of these entries change is then written, and saved in the history, only once.
         """
         if self.history is not None:
             self.history.reclaim_space()
@@ -189,11 +189,9 @@ class Base:
         if record.index < record.begun:
             return self._advance(record, new, record.begun, committed)
         sizes = [each.weight for each in new if each.last <= committed]
-        older = sum(sizes) - lag
-        limit = min(older, max([BATCH_BYTES, *sizes[:1]]))
-        count = sum(size <= limit for size in accumulate(sizes))
-        if not count or older < lag // 4:
+        if not sizes or sum(sizes) < lag:
             return False
+        count = max(sum(size <= BATCH_BYTES for size in accumulate(sizes)), 1)
         return self._advance(record, new, new[count - 1].last, committed)
 
     @property

@@ -130,6 +130,14 @@ def test_a_checkpoint_is_less_than_what_may_be_left(directory, monkeypatch):
     assert sum(left) <= kept * 5 // 4 + left[0]
 
 
+def test_a_checkpoint_waits_for_its_share_of_the_log_and_then_takes_all_of_it(directory):
+    segments = closed_segments(directory)
+    base = Base(directory, sum(each.weight for each in segments))
+    assert not base.follow(segments[-2].last)
+    assert base.follow(segments[-1].last)
+    assert base.checkpoint.index == segments[-1].last
+
+
 def test_less_is_applied_after_an_attempt_that_failed(directory, monkeypatch):
     """The files have parts of what came later, so the next start has to go on up to there."""
     first, *_, last = [each.last for each in closed_segments(directory)]
