@@ -168,7 +168,7 @@ class OutcomeTracker(LeaderSession):
         transaction = self.transaction
         has_receipt = self.session.enrolment and self._wants_receipts
         stays_unknown = transaction.is_committing and not has_receipt
-        is_open = transaction.is_open or self.stream.is_open
+        is_open = (transaction.is_open and not self.session.is_beginning) or self.stream.is_open
         return not (is_open or stays_unknown or self._has_session_state)
 
     def interrupted(self, *, anywhere: bool) -> bool:

@@ -16,6 +16,7 @@ from dqlite_dbapi.wire.primitives import U32, U64, encode_text
 HANDSHAKE = U64.pack(PROTOCOL_VERSION)
 HEADER = Struct("<IBBH")  #: body size in words, type, schema version, serial or 0
 _NUMBERED = 0x8000  # in the last field of a header; the other bits are the lowest of the serial
+_BEGIN_FLAG = 0x80  # in the schema version of a header
 #: Largest body in bytes: libdqlite computes sizes with 32 bits.
 MAX_BODY = (1 << 31) - 8
 
@@ -30,6 +31,11 @@ def with_serial(message: bytes, serial: int) -> bytes:
     """Return a request with `serial` in its header."""
     number = (_NUMBERED | serial % _NUMBERED).to_bytes(2, "little")
     return message[:6] + number + memoryview(message)[8:]
+
+
+def with_begin(message: bytes) -> bytes:
+    """Return a request before which the member runs BEGIN."""
+    return message[:5] + bytes([message[5] | _BEGIN_FLAG]) + memoryview(message)[6:]
 
 
 def _check_size(size: int) -> None:

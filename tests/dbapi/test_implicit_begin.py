@@ -230,14 +230,37 @@ def test_ordinary_statements_cost_no_more_requests(connection, other, monkeypatc
 
     monkeypatch.setattr(type(session), "call", count)
     for script, requests in (
-        (["INSERT INTO t VALUES (1)"], 3),
-        (["CREATE TABLE u (a)"], 3),
+        (["INSERT INTO t VALUES (1)"], 2),
+        (["CREATE TABLE u (a)"], 2),
     ):
         sent.clear()
         for sql in script:
             connection.execute(sql)
         connection.commit()
         assert sent.count(session) == requests, script
+
+
+@pytest.mark.parametrize("has_begin_flag", [True, False])
+@pytest.mark.parametrize("size", [1, 2 << 20])
+def test_a_first_write_of_any_size_can_be_rolled_back(connection, other, has_begin_flag, size):
+    connection.executor.session.has_begin_flag = has_begin_flag
+    connection.execute("INSERT INTO t VALUES (?)", [bytes(size)])
+    assert rows(connection, "SELECT length(a) FROM t") == [size]
+    connection.rollback()
+    assert rows(other) == []
+
+
+@pytest.mark.parametrize("consistency", [None, "linearizable"])
+def test_a_first_write_that_cannot_be_sent_begins_a_transaction(connection, other, consistency):
+    with pytest.raises(dqlite_dbapi.ProgrammingError):
+        connection.execute("INSERT INTO t VALUES (?)", [object()])
+    assert connection.in_transaction
+
+    assert connection.execute("SELECT a FROM t", consistency=consistency).fetchall() == []
+    other.execute("INSERT INTO t VALUES (1)")
+    assert rows(connection) == []
+    connection.commit()
+    assert rows(connection) == [1]
 
 
 def test_a_released_savepoint_that_has_only_read(connection, other):

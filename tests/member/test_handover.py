@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.wire.constants import LockOperation, Request
-from dqlite_dbapi.wire.requests import encode_transfer
+from dqlite_dbapi.wire.requests import encode, encode_transfer, with_begin
 from dqlite_node import LocalCluster
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.parking import ADD, BUSY, ENDED, Writers, code_of
@@ -255,6 +255,22 @@ def test_a_held_statement_can_be_cancelled(db):
     db.ask_member("SELECT dqlite_cancel(?)", session)
     assert failure(writer) == ENDED
     holder.execute("COMMIT")
+    assert db.rows_at_next_leader() == [1]
+
+
+def test_a_request_with_its_begin_is_held_and_stays_in_the_transaction_if_cancelled(db):
+    holder = db.holder()
+    writer = db.open()
+    ((session,),) = writer.query("SELECT dqlite_session()")
+    db.transfer()
+    writer.socket.sendall(with_begin(encode(Request.QUERY_SQL, 0, "SELECT 1", ())))
+    db.assert_waits(writer)
+
+    db.ask_member("SELECT dqlite_cancel(?)", session)
+    assert failure(writer) == ENDED
+    holder.execute("COMMIT")
+    writer.execute(ADD, 2)
+    writer.execute("ROLLBACK")
     assert db.rows_at_next_leader() == [1]
 
 

@@ -10,6 +10,8 @@ struct cursor;
 enum { OPEN = 3, EXEC_SQL = 8, QUERY_SQL = 9, INTERRUPT = 10, DUMP = 15 };
 enum { READ = 200, EXEC_MANY = 201, LONG_READ = 202, LOCK = 203, LINEARIZABLE_QUERY = 204, ENROL = 205, OUTCOME = 206, WAIT = 207 };
 
+enum { BEGIN_FLAG = 0x80 }; /* in the schema of a request: BEGIN runs first */
+
 /* Types of responses. */
 enum { FAILURE = 0, RESULT = 6, ROWS = 7, FILES = 9 };
 

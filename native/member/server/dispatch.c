@@ -2,6 +2,7 @@
 #include "common/wire.h"
 #include "engine.h"
 #include "server.h"
+#include "statements/begin.h"
 
 static handle_cb send_answer;
 
@@ -58,8 +59,25 @@ int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int s
 	return rc;
 }
 
+bool has_begin_flag(const struct handle *request)
+{
+	return (((const struct conn *)request->data)->request.schema & BEGIN_FLAG) != 0;
+}
+
+bool begin_if_flagged(struct gateway *g, const struct handle *request)
+{
+	/* Without a database, as after a loss of the leadership, the request fails by itself. */
+	if (!has_begin_flag(request) || g->leader == NULL) {
+		return true;
+	}
+	return begin_transaction(connection_of(g->leader->conn));
+}
+
 static int route_request(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
+	if (!begin_if_flagged(g, request)) {
+		return SQLITE_ERROR;
+	}
 	if (g->leader != NULL) {
 		forget_old_read_index(connection_of(g->leader->conn));
 	}
@@ -90,7 +108,14 @@ static int route_request(struct gateway *g, struct handle *request, int type, in
 int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
 	note_request();
+	if (has_begin_flag(request) && type != EXEC_SQL && type != QUERY_SQL && type != EXEC_MANY) {
+		return SQLITE_ERROR;
+	}
+	schema &= ~BEGIN_FLAG;
 	if (!is_allowed(g, request, type, buffer) || !admits(g, request, type, buffer) || !accepts_number(g, request, type, buffer)) {
+		if (!begin_if_flagged(g, request)) {
+			return SQLITE_ERROR;
+		}
 		request->schema = schema;
 		cb(request, 0, FAILURE, 0);
 		return 0;

@@ -107,6 +107,9 @@ static bool looks_like_read(int type, struct cursor body)
 
 static enum purpose purpose_of(const struct request_call *call)
 {
+	if (has_begin_flag(call->request)) {
+		return BEGINS_WORK;
+	}
 	switch (call->type) {
 	case DQLITE_REQUEST_TRANSFER:
 	case DQLITE_REQUEST_ASSIGN:
@@ -277,6 +280,10 @@ void cancel_handover_wait(sqlite3_int64 session)
 		struct held *h = QUEUE_DATA(link, struct held, place);
 		if (is_work(h) && h->session == session) {
 			struct request_call call = take(h).call;
+			if (!begin_if_flagged(call.gateway, call.request)) {
+				conn__stop(call.request->data);
+				return;
+			}
 			call.respond(call.request, 0, (uint8_t)write_failure(call.buffer, MEMBER_ENDED, CANCELLED_TEXT), 0);
 			return;
 		}

@@ -26,6 +26,11 @@ int open_reader(const char *name, sqlite3 **db, const char *vfs);
 int open_long_reader(const char *name, sqlite3 **db, const char *vfs, int socket);
 
 /* dispatch.c */
+bool has_begin_flag(const struct handle *request);
+/* Run the BEGIN of a request with that flag, also if the request is refused. After false, the connection has to be closed: its client
+ * takes the transaction for open.
+ */
+bool begin_if_flagged(struct gateway *g, const struct handle *request);
 /* libdqlite decodes the request, and has its statements run. Return an error code if it cannot be decoded. */
 int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
 		      void (*cb)(struct handle *, int, uint8_t, uint8_t));
