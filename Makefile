@@ -45,7 +45,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
 	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network $(if $(named),,ready-valgrind) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
+test-all: ready-test ready-network $(if $(named),,ready-disks ready-valgrind) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
@@ -96,7 +96,7 @@ pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian'
 test-slow: ready-test ready-network ## the tests that CI adds to `make test`: marks slow, root and programs
 	@$(run) -m pytest -m "($(second)) and not release" $(or $(ARGS),$(spread))
 
-test-release: ready-test ready-network ready-valgrind ## the tests that CI leaves out: mark release; one at a time, since some measure time
+test-release: ready-test ready-network ready-disks ready-valgrind ## the tests that CI leaves out: mark release; one at a time, since some measure time
 	@$(run) -m pytest -m release $(ARGS)
 
 hazards: ready-test-core ready-network ready-valgrind ## the tests of the C code in members
@@ -208,10 +208,10 @@ fuzz: ready-fuzz ## decoders, gate, login, options, classifier, members and larg
 soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat
 	@$(run) -m tests.soak.run --minutes $(or $(MINUTES),30) $(ARGS)
 
-bench: ready-test ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
+bench: ready-test ready-disks ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
 	@$(run) benchmarks/run.py $(ARGS)
 
-figures: ready-test ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
+figures: ready-test ready-disks ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
 	@$(run) benchmarks/run.py --page docs/explanation/performance.md --page benchmarks/README.md --plots docs/explanation/img $(ARGS)
 
 ready-environment:
@@ -246,6 +246,9 @@ ready-outages:
 
 ready-network:
 	@sh .ci/bootstrap.sh network
+
+ready-disks:
+	@sh .ci/bootstrap.sh disks
 
 ready-valgrind:
 	@sh .ci/bootstrap.sh valgrind

@@ -1,10 +1,11 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|valgrind|containers
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|disks|valgrind|containers
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
 # only installs FUSE's library and the programs that make file systems, `network` only `ip` and
-# `mkfs.ext4`, `valgrind` only that, and `containers` only the programs with which docker.sh installs Debian.
+# `mkfs.ext4`, `disks` only the programs for the benchmark's emulated disks, `valgrind` only that,
+# and `containers` only the programs with which docker.sh installs Debian.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -61,6 +62,13 @@ missing_packages() {
         # Without root, the tests that need it are skipped.
         [ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || echo iproute2
         [ "$(id -u)" -ne 0 ] || command -v mkfs.ext4 >/dev/null || echo e2fsprogs
+        return
+    fi
+    if [ "$extra" = disks ]; then
+        can_install || return 0 # the benchmark names the rows that it leaves out
+        for each in losetup:mount mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs; do
+            command -v "${each%:*}" >/dev/null || echo "${each#*:}"
+        done
         return
     fi
     if [ "$extra" = valgrind ]; then
@@ -170,7 +178,7 @@ if [ "$extra" != environment ] && [ "$(uname -s)" != Linux ]; then
     exit 1
 fi
 case $extra in
-browser | outages | network | valgrind | containers)
+browser | outages | network | disks | valgrind | containers)
     install_packages
     exit 0
     ;;

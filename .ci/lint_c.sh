@@ -5,5 +5,5 @@ set -eu
 python_headers=$("${VENV:-.venv}/bin/python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
 engine_headers=$(PYTHONPATH=native "${VENV:-.venv}/bin/python" -c 'from buildlib import libraries; print(*(f"-isystem {each}" for each in libraries.find_engine().include_dirs))')
 # shellcheck disable=SC2086
-find native/member native/rows -name '*.c' -exec \
+find native/member native/rows benchmarks/emulation -name '*.c' -exec \
     cc -fsyntax-only -Wall -Wextra -Werror -Inative/member $engine_headers -I"$python_headers" {} +

@@ -23,6 +23,7 @@ import psycopg
 
 import dqlite_dbapi
 from benchmarks import postgres
+from benchmarks.emulation import LOCAL, Emulation
 from benchmarks.worlds import PATIENT, member_clocks
 from dqlite_dbapi import aio
 from dqlite_node import LocalCluster
@@ -121,12 +122,15 @@ def main() -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         stack.enter_context(patch.dict(postgres.SETTINGS, max_connections="120"))
-        address, password = stack.enter_context(postgres.three_copies(folder, (), secured=True))
+        (folder / "postgres").mkdir()
+        emulation = Emulation(folder / "postgres", stack, LOCAL)
+        theirs = postgres.Postgres(emulation, stack, secured=True)
+        url = f"postgresql://postgres:{theirs.password}@{theirs.address}?sslmode=require"
         cluster = LocalCluster(3, directory=folder / "dqlite", secret=secret, **PATIENT)
         stack.enter_context(cluster)
         logins: dict[str, Login] = {
             OURS: {"target": cluster.addresses, "database": "bench", "secret": secret},
-            THEIRS: {"conninfo": f"postgresql://postgres:{password}@{address}?sslmode=require"},
+            THEIRS: {"conninfo": url},
         }
         writers: dict[str, Any] = {
             OURS: stack.enter_context(closing(dqlite_dbapi.connect(**logins[OURS]))),

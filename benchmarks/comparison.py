@@ -1,16 +1,25 @@
-"""What the comparisons with PostgreSQL share: the servers of both sides, and failed turns."""
+"""What the comparisons with PostgreSQL share: their options, the sides, and failed turns."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack, closing
-from functools import cached_property
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple, TypeVar
 
 import dqlite_dbapi
-from benchmarks import postgres
-from benchmarks.contestants import slow_log
-from benchmarks.worlds import Arena, Places, Process, Reply, World
+from benchmarks.contestants import AbsentError, Contestant, python_of
+from benchmarks.emulation import Conditions, Emulation
+from benchmarks.members import Members
+from benchmarks.postgres import Postgres
+from benchmarks.servers import Servers
+from benchmarks.worlds import Process, Reply
 from dqlite_node import NodeError
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
 
 
 class TurnError(Exception):
@@ -18,37 +27,41 @@ class TurnError(Exception):
 
 
 #: What costs a contestant its figures, but does not end the run.
-FAILURES = (TurnError, dqlite_dbapi.Error, NodeError, OSError)
+FAILURES = (TurnError, AbsentError, dqlite_dbapi.Error, NodeError, OSError)
+
+
+class Setup(NamedTuple):
+    """What the command line has chosen for all comparisons."""
+
+    ready: dict[str, Contestant]
+    disk: Path  #: the folder for the servers' data
+    rounds: int
+    seconds: float | None  #: of a workload's turn, instead of its default
+    file_system: str
+    orders: int  #: rows in that table
+    quick: bool  #: do not warm the servers up
 
 
 def order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
     """Return the answer to an order; `TurnError` if it has failed."""
     reply = process.order(operation, n, m)
     if "error" in reply:
-        raise TurnError(reply["error"])
+        raise TurnError(f"{process.name}: {reply['error']}")
     return reply
 
 
-class Servers:
-    """Three members, and PostgreSQL with three copies. Each side starts when it is first needed."""
+def in_parallel(action: Callable[[Item], Result], items: Collection[Item]) -> list[Result]:
+    """Call `action` with all items at once, and return the results."""
+    with ThreadPoolExecutor(max(len(items), 1)) as pool:
+        return list(pool.map(action, items))
 
-    def __init__(self, places: Places, stack: ExitStack, *, slow: bool, secured: bool) -> None:
-        """`stack` stops them. `slow`: each write of a log takes 2 ms longer."""
-        self._places, self._stack, self._slow, self._secured = places, stack, slow, secured
 
-    def target(self, is_postgres: bool) -> tuple[Sequence[str], str, dict[str, str]]:
-        """Return the addresses, a new database and the environment for one contestant."""
-        if is_postgres:
-            launcher = slow_log() if self._slow else ()
-            servers = postgres.three_copies(self._places.disk, launcher, self._secured)
-            address, password = self._stack.enter_context(servers)
-            more = postgres.SECURED if self._secured else {}
-            return [address], "postgres", {"PGPASSWORD": password, **more}
-        database = self._arena.database(1, 0)
-        login = f"{database}:{self._arena.add_user(database)}@" if self._secured else ""
-        return self._arena.addresses, database, {"BENCH_LOGIN": login}
-
-    @cached_property
-    def _arena(self) -> Arena:
-        world = World(3, disk=True, slow_disk=self._slow, patient=True, secured=self._secured)
-        return self._stack.enter_context(closing(Arena(world, self._places)))
+def start_servers(
+    contestant: Contestant, conditions: Conditions, setup: Setup, stack: ExitStack, *, secured: bool
+) -> Servers:
+    """Start three servers for this contestant alone; `stack` removes them."""
+    folder = Path(stack.enter_context(TemporaryDirectory(dir=setup.disk))).resolve()
+    emulation = Emulation(folder, stack, conditions, setup.file_system)
+    if contestant.name.endswith("PostgreSQL"):
+        return Postgres(emulation, stack, secured=secured)
+    return Members(emulation, stack, python_of(contestant.checkout), secured=secured)

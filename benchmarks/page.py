@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import figures, modelled, writers
+from benchmarks import commits, figures, modelled, writers
 from benchmarks.cases import FILE, LINEARIZABLE, LOCAL, LOCAL_ORM
 
 #: The columns of the page, and whom each shows: the first of them that runs in a case.
@@ -63,11 +63,18 @@ def _run(report: dict[str, Any]) -> str:
 def tables(report: dict[str, Any]) -> dict[str, str]:
     """Markdown by the name of its mark; none for a kind of cases that was not measured."""
     compared = writers.tables(report["writers"]) | modelled.tables(report["modelled"])
+    compared |= commits.tables(report["commits"])
     found = {name: table(*each) for name, each in compared.items()}
     if found.keys() & {"writers", "cheap writers"}:
         found["run of writers"] = _run(report)
     for name in found.keys() & {"service", "secured", "modelled"}:
         found[f"run of {name}"] = _run(report)
+    if "commits" in found:
+        machine = report["machine"]
+        found["run of commits"] = (
+            f"{_run(report)} The emulated disks have {machine['file system']}, "
+            f"and orders starts with {machine['orders']:,} rows."
+        )
     if cases := report["cases"]:
         found["run"] = _run(report)
         found["cases"] = _cases(cases.values(), list(COLUMNS))

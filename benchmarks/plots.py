@@ -107,8 +107,7 @@ def _service(summary: writers.Summary) -> Figure:
         range(len(writers.SERVICE)), [fill(work, 20) for work in writers.SERVICE.values()]
     )
     axes.set(
-        xlabel="16 writers with TLS and passwords;"
-        " 1 ms of network for each statement, 2 ms for each write of the log",
+        xlabel="16 writers with TLS and passwords; a round trip takes 1 ms, and a flush 2 ms",
         ylabel="commits a second, through SQLAlchemy",
     )
     figure.legend(loc="outside upper center", ncols=3, frameon=False)

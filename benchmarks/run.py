@@ -9,12 +9,14 @@ import json
 import os
 import platform
 import random
+import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 from rich.console import Console
@@ -23,12 +25,27 @@ from rich.table import Table
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import dqlite_dbapi
-from benchmarks import contestants, figures, goals, modelled, writers
+from benchmarks import (
+    baseline,
+    commits,
+    contestants,
+    emulation,
+    figures,
+    goals,
+    measurement,
+    modelled,
+    writers,
+)
 from benchmarks.cases import CASES, Case, Turn, chosen
+from benchmarks.comparison import Setup
+from benchmarks.workloads.database import ORDERS
 from benchmarks.worlds import Arena, Arenas, Places, Process, Reply, World
 from dqlite_node import NodeError, engine_version
 
 QUICK_ROUNDS = 2
+#: The parts of a report that have figures, each by the keys of its cases.
+SECTIONS = ("cases", "writers", "modelled", "commits")
+WORKLOAD_CASES = modelled.CASES | commits.CASES
 #: Left out of --quick unless --case names them.
 SLOW = (
     "-pinned",
@@ -39,6 +56,31 @@ SLOW = (
     "callback",
     "work-",
 )
+
+
+class Options(NamedTuple):
+    """The options of the command that concern a measurement."""
+
+    patterns: tuple[str, ...]
+    rounds: int
+    seconds: float | None
+    quick: bool
+    peers: bool
+    baseline: Path | None
+    directory: str
+    disk: str | None
+    file_system: str
+    orders: int
+    json_path: Path | None
+
+
+class Plan(NamedTuple):
+    """What a run measures, by kind of case, and why it leaves out other chosen cases."""
+
+    cases: list[Case]
+    cells: list[writers.Cell]
+    workloads: dict[str, measurement.Case]
+    left_out: dict[str, str]
 
 
 class Round:
@@ -99,7 +141,7 @@ def measure(case: Case, arenas: Arenas, ready: dict[str, Any], rounds: int, quic
     return figures.summarise(case, state.replies, state.errors)
 
 
-def _machine(places: Places) -> dict[str, Any]:
+def _machine(options: Options) -> dict[str, Any]:
     return {
         "libdqlite": engine_version(),
         "kernel": platform.release().partition("-")[0],
@@ -107,7 +149,9 @@ def _machine(places: Places) -> dict[str, Any]:
         "load": os.getloadavg()[0],
         "python": platform.python_version(),
         "driver": f"{dqlite_dbapi.__version__}, rows by {dqlite_dbapi.accelerator}",
-        "data": str(places.memory.parent),
+        "data": options.directory,
+        "file system": options.file_system,
+        "orders": options.orders,
         "taken": time.strftime("%Y-%m-%d"),
     }
 
@@ -120,82 +164,167 @@ def _machine(places: Places) -> dict[str, Any]:
 @click.option("--peers/--no-peers", default=True, show_default=True, help="Measure others too.")
 @click.option("--directory", default="/dev/shm", show_default=True, help="Where the data lies.")  # noqa: S108
 @click.option("--disk", help="Where it lies in the cases about disks. [default: .benchmarks]")
+@click.option(
+    "--file-system",
+    type=click.Choice(list(emulation.FILE_SYSTEMS)),
+    default="ext4",
+    show_default=True,
+    help="Of the emulated disks.",
+)
+@click.option(
+    "--orders",
+    type=click.IntRange(1),
+    default=ORDERS,
+    show_default=True,
+    help="Rows of that table.",
+)
+@click.option(
+    "--seconds", type=click.FloatRange(0.1, 8), help="Of a turn in the cases commits and modelled."
+)
+@click.option(
+    "--baseline",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Another built checkout, as a further side beside PostgreSQL.",
+)
+@click.option(
+    "--from-json",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Do not measure; use the figures that --json has saved.",
+)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write figures here.")
 @click.option("--plots", type=click.Path(path_type=Path), help="Draw PNG files into this folder.")
 @click.option(
     "--page", "pages", multiple=True, type=Path, help="Renew the tables of this page (repeatable)."
 )
 def main(
-    patterns: tuple[str, ...],
-    listing: bool,
-    rounds: int,
-    quick: bool,
-    peers: bool,
-    directory: str,
-    disk: str | None,
-    json_path: Path | None,
-    plots: Path | None,
-    pages: tuple[Path, ...],
+    listing: bool, from_json: Path | None, plots: Path | None, pages: tuple[Path, ...], **rest: Any
 ) -> None:
     """Measure the floor, the peers and the driver against members that this command starts."""
     if listing:
         _list_cases()
         return
-    cases = chosen(patterns)
-    cells = writers.chosen(patterns) if patterns or not quick else []
-    keys = modelled.chosen(patterns) if patterns or not quick else []
-    if quick:
-        rounds = min(rounds, QUICK_ROUNDS)
-        cases = [case for case in cases if patterns or not any(s in case.key for s in SLOW)]
-    if not (cases or cells or keys):
-        raise click.UsageError("no such case; --list shows them")
-    ready, absent = _build(cases, cells, keys, peers)
-    with (
-        TemporaryDirectory(dir=directory) as memory,
-        TemporaryDirectory(dir=disk or contestants.BUILT) as on_disk,
-    ):
-        places = Places(Path(memory), Path(on_disk))
-        machine = _machine(places)
-        summary: figures.Summary = {}
-        side_by_side: writers.Summary = {}
-        workloads: modelled.Summary = {}
-        try:
-            summary.update(_measure_all(cases, places, ready, rounds, quick))
-            for found in writers.measure(cells, places, ready, rounds):
-                side_by_side.update(found)
-            workloads.update(modelled.measure(keys, places, ready, rounds))
-        except KeyboardInterrupt:
-            click.echo("stopped; what was measured so far follows", err=True)
-    report = {
-        "machine": machine,
-        "absent": absent,
-        "cases": summary,
-        "writers": side_by_side,
-        "modelled": workloads,
-        "goals": goals.results(summary),
-    }
+
+    report = json.loads(from_json.read_bytes()) if from_json else _run(Options(**rest))
     _show(report)
-    if json_path is not None:
-        json_path.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
+
+    workloads = report["modelled"] | report["commits"]
     if failed := [f"{key}: {each['error']}" for key, each in workloads.items() if "error" in each]:
         raise click.ClickException("\n".join(failed))
     _publish(report, pages, plots)
 
 
 def _list_cases() -> None:
-    every = {case.key: case for case in (*CASES, *writers.CELLS)} | modelled.CASES
+    every = {case.key: case for case in (*CASES, *writers.CELLS)} | WORKLOAD_CASES
     click.echo("\n".join(f"{key:40}{case.title}" for key, case in every.items()))
 
 
+def _plan(options: Options) -> Plan:
+    patterns = options.patterns
+    cases = chosen(patterns)
+    cells = {cell.key: cell for cell in writers.chosen(patterns)}
+    workloads = {
+        key: case for key, case in WORKLOAD_CASES.items() if key.startswith(patterns or "")
+    }
+    if options.quick and not patterns:
+        cases = [case for case in cases if not any(s in case.key for s in SLOW)]
+        cells.clear()
+        workloads.clear()
+    if not (cases or cells or workloads):
+        raise click.UsageError("no such case; --list shows them")
+
+    left_out = {}
+    if missing := emulation.missing_for_disks(options.file_system):
+        keys = [case.key for case in cases if any(turn.world.slow_disk for turn in case.turns)]
+        keys += [key for key, case in (cells | workloads).items() if case.conditions.emulates_disk]
+        left_out = dict.fromkeys(keys, f"its emulated disk needs {missing}")
+
+    return Plan(
+        [case for case in cases if case.key not in left_out],
+        [cell for key, cell in cells.items() if key not in left_out],
+        {key: case for key, case in workloads.items() if key not in left_out},
+        left_out,
+    )
+
+
 def _build(
-    cases: list[Case], cells: list[writers.Cell], keys: list[str], peers: bool
+    plan: Plan, options: Options
 ) -> tuple[dict[str, contestants.Contestant], dict[str, str]]:
     """Return the contestants that are ready for these cases, and why the others are absent."""
-    names = {turn.contestant for case in cases for turn in case.turns}
-    names.update(*(cell.contestants for cell in cells), *map(modelled.contestants_of, keys))
-    names.difference_update(() if peers else contestants.FOREIGN)
+    names = {turn.contestant for case in plan.cases for turn in case.turns}
+    names.update(*(each.contestants for each in (*plan.cells, *plan.workloads.values())))
+    names.difference_update(() if options.peers else contestants.FOREIGN)
     contestants.BUILT.mkdir(exist_ok=True)
-    return contestants.build([name for name in contestants.NAMES if name in names])
+
+    if options.baseline is not None:
+        names.add(writers.BASELINE)
+        try:
+            contestants.check_baseline(options.baseline)
+        except contestants.AbsentError as error:
+            raise click.BadParameter(str(error), param_hint="--baseline") from error
+    return contestants.build(
+        [name for name in contestants.NAMES if name in names], options.baseline
+    )
+
+
+def _run(options: Options) -> dict[str, Any]:
+    """Measure, and return the report. It is saved after each case."""
+    plan = _plan(options)
+    ready, absent = _build(plan, options)
+    report = {"machine": _machine(options), "absent": absent | plan.left_out, **_no_figures()}
+    _save(report, options.json_path)
+
+    try:
+        with closing(_results(plan, ready, options)) as results:
+            for section, key, result in results:
+                report[section][key] = result
+                _save(report, options.json_path)
+                _show_comparisons(_console(stderr=True), _no_figures() | {section: {key: result}})
+    except KeyboardInterrupt:
+        click.echo("stopped; what was measured so far follows", err=True)
+    return report
+
+
+def _no_figures() -> dict[str, Any]:
+    return {section: {} for section in SECTIONS}
+
+
+def _save(report: dict[str, Any], path: Path | None) -> None:
+    """Bring the report's goals up to date, and write it if there is a path."""
+    report["goals"] = goals.results(report["cases"])
+    if path is not None:
+        path.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
+
+
+def _results(plan: Plan, ready: dict[str, Any], options: Options) -> Iterator[tuple[str, str, Any]]:
+    """Measure one case after the other; yield its section of the report, key and figures."""
+    rounds = min(options.rounds, QUICK_ROUNDS) if options.quick else options.rounds
+    with (
+        TemporaryDirectory(dir=options.directory) as memory,
+        TemporaryDirectory(dir=options.disk or contestants.BUILT) as on_disk,
+    ):
+        places = Places(Path(memory), Path(on_disk), options.file_system)
+        for key, result in _measure_all(plan.cases, places, ready, rounds, options.quick):
+            yield "cases", key, result
+
+        setup = Setup(
+            ready,
+            places.disk,
+            rounds,
+            options.seconds,
+            options.file_system,
+            options.orders,
+            options.quick,
+        )
+        with closing(writers.measure(plan.cells, setup)) as cells:
+            for key, result in cells:
+                yield "writers", key, result
+
+        for key, case in plan.workloads.items():
+            start = time.perf_counter()
+            result = measurement.measure(case, setup)
+            took = time.perf_counter() - start
+            click.echo(f"{key}: {result.get('error', 'done')}, after {took:.0f} s", err=True)
+            yield "commits" if key in commits.CASES else "modelled", key, result
 
 
 def _measure_all(
@@ -230,17 +359,26 @@ def _publish(report: dict[str, Any], pages: tuple[Path, ...], plots: Path | None
         draw(report, plots)
 
 
-def _show(report: dict[str, Any]) -> None:
-    console = Console(width=None if sys.stdout.isatty() else 150)
-    if report["cases"]:
-        console.print(figures.render(report["cases"]))
-        console.print(goals.render(report["goals"]))
+def _console(*, stderr: bool = False) -> Console:
+    return Console(stderr=stderr, width=None if sys.stdout.isatty() else 180)
+
+
+def _show_comparisons(console: Console, report: dict[str, Any]) -> None:
     compared = writers.tables(report["writers"]) | modelled.tables(report["modelled"])
+    compared |= commits.tables(report["commits"], with_baseline=True) | baseline.tables(report)
     for heads, rows in compared.values():
         table = Table(*heads)
         for row in rows:
             table.add_row(*row)
         console.print(table)
+
+
+def _show(report: dict[str, Any]) -> None:
+    console = _console()
+    if report["cases"]:
+        console.print(figures.render(report["cases"]))
+        console.print(goals.render(report["goals"]))
+    _show_comparisons(console, report)
     failed = {each for cell in report["writers"].values() for each in cell["absent"].items()}
     for name, reason in (*report["absent"].items(), *sorted(failed)):
         console.print(f"absent: {name}: {reason}")
@@ -248,4 +386,5 @@ def _show(report: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up as after Ctrl-C
     main()

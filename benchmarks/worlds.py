@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 import subprocess
 import tempfile
 import uuid
@@ -14,8 +13,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import dqlite_dbapi
-from benchmarks.contestants import Contestant, slow_log
+from benchmarks.contestants import Contestant
 from benchmarks.contestants.harness import tables
+from benchmarks.emulation import FLUSH, Conditions, Emulation
+from benchmarks.processes import processor_clock
 from dqlite_node import LocalCluster
 from tests.support.plain import plain
 
@@ -32,9 +33,8 @@ class World(NamedTuple):
     dialer: str = "own"
     plain: bool = False  #: as another program hosts members, without `native/member`
     functions: tuple[str, ...] = ()  #: in Python, that the members load
-    slow_disk: bool = False  #: each write of the log takes 2 ms longer
+    slow_disk: bool = False  #: emulated, with a flush of 2 ms
     patient: bool = False  #: clients that keep all processors busy cause no election
-    secured: bool = False  #: members have a secret
 
 
 class Places(NamedTuple):
@@ -42,6 +42,7 @@ class Places(NamedTuple):
 
     memory: Path
     disk: Path
+    file_system: str  #: of emulated disks
 
 
 @contextmanager
@@ -117,9 +118,9 @@ class Process:
 
 
 def member_clocks(cluster: LocalCluster) -> list[int]:
-    """Return the clocks of the members' processor time, as clock_getcpuclockid(3) gives them."""
+    """Return the clocks of the members' processor time."""
     pids = [member.pid for member in cluster.members if member.pid is not None]
-    return [~pid << 3 | 2 for pid in pids]
+    return [processor_clock(pid) for pid in pids]
 
 
 class Arena:
@@ -130,15 +131,15 @@ class Arena:
         self._processors = {min(os.sched_getaffinity(0))} if world.pinned else None
         parent = places.disk if world.disk else places.memory
         folder = self._stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
-        self._secret: dict[str, Any] = {"secret": secrets.token_hex(32)} if world.secured else {}
+        if world.slow_disk:
+            self._emulate_disks(Path(folder).resolve(), places.file_system)
         cluster = LocalCluster(
             world.members,
             directory=folder,
             dialer=world.dialer,
             functions=world.functions,
-            launcher=plain() if world.plain else slow_log() if world.slow_disk else (),
+            launcher=plain() if world.plain else (),
             **(PATIENT if world.patient else {}),
-            **self._secret,
         )
         with pinned(self._processors):
             self._stack.enter_context(cluster)
@@ -147,21 +148,21 @@ class Arena:
         clocks = " ".join(map(str, member_clocks(cluster)))
         self._environment = {"MEMBER_CLOCKS": clocks, "DATA": str(parent)}
 
+    def _emulate_disks(self, folder: Path, file_system: str) -> None:
+        conditions = Conditions(flush_time=FLUSH.flush_time)
+        emulation = Emulation(folder, self._stack, conditions, file_system)
+        emulation.slow_down()
+        for number, disk in enumerate(emulation.disks, start=1):
+            (folder / f"member{number}").symlink_to(disk)  # where `LocalCluster` puts the data
+
     def database(self, rows: int, blob: int) -> str:
         """A new database with the contestants' tables; its name."""
         name = f"bench{uuid.uuid4().hex}"
-        with dqlite_dbapi.connect(
-            self.addresses, name, autocommit=True, **self._secret
-        ) as connection:
+        with dqlite_dbapi.connect(self.addresses, name, autocommit=True) as connection:
             for sql in tables(rows, blob):
                 connection.execute(sql)
         connection.close()
         return name
-
-    def add_user(self, database: str) -> str:
-        """Add a user who has the name of a database, and may use it; return the password."""
-        with dqlite_dbapi.Client(self.addresses, **self._secret) as client:
-            return client.add_user(database, databases=[database])
 
     def start(self, contestant: Contestant, database: str) -> Process:
         """Start a contestant on this world's processors."""

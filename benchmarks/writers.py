@@ -1,29 +1,30 @@
-"""Many writers: three members beside PostgreSQL with three copies, on one disk and in turns."""
+"""Many writers: three members beside PostgreSQL with three copies, in turns."""
 
 from __future__ import annotations
 
 import itertools
 import statistics
 import time
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
-from operator import truediv
 from typing import Any, NamedTuple
 
-from benchmarks.comparison import FAILURES, Servers, TurnError, order
-from benchmarks.contestants import Contestant
-from benchmarks.worlds import Places, Process, Reply
+from benchmarks.comparison import FAILURES, Setup, TurnError, in_parallel, order, start_servers
+from benchmarks.emulation import Conditions
+from benchmarks.servers import Servers
+from benchmarks.worlds import Process, Reply
 
 OURS, POSTGRES, C = "writers", "writers, PostgreSQL", "C"  #: the contestants
 CONCURRENT = "writers, concurrent"  #: ours, with `begin=concurrent` in the URL
+BASELINE = "writers, baseline"  #: ours, of another checkout
 WORK = {
     "insert": "one INSERT in a transaction",
     "orm": "ORM: get, change, add, commit",
     "autocommit": "autocommit INSERTs",
     "selects": "SELECTs of 4 clients beside writers",
 }
-#: The work of 16 writers of a secured service: each statement takes 1 ms more, the disk is slow.
+#: The work of 16 writers of a secured service: both the network and the disk are slow.
 SERVICE = {
     "service-orm": "get, change, add, commit",
     "service-eight": "eight statements",
@@ -43,7 +44,7 @@ SECURED = {
 }
 SLEEPER = "service-sleeper"  #: one request of a service sleeps for 10 s, beside three writers
 COMPARED = ("insert", "orm")  #: through SQLAlchemy; the others are the work of the C client
-DISKS = {False: "this disk", True: "2 ms slower"}
+DISKS = {False: "this disk", True: "flush of 2 ms"}
 CLIENTS = (1, 16, 64)
 PROCESSES = 4
 SHARE = 0.3  #: of the rounds
@@ -52,16 +53,17 @@ SECURED_MS = 600  #: short turns, but in all rounds, which tells close contestan
 #: A service's requests take longer, and a turn has to have several of the slow ones.
 SERVICE_MS = {**dict.fromkeys(SERVICE, 3500), "service-slow": 8000, SLEEPER: 10_500}
 IDLE_WINDOWS = 20  #: in a row without an answer, after which a contestant counts as failed
-_DELAY = 0.002  # seconds, as in slow_log.c
+FLUSH_TIME = 0.002  #: seconds, of the slow disk
+ROUND_TRIP = 0.001  #: seconds, in a service's network
 
 #: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50`, `p99` and
 #: `longest` (seconds), `cpu` (seconds of the clients for a call) and `repeated` (requests) as
-#: medians of the rounds, and the rate of each of the `rounds`.
+#: medians of the rounds (`rate` as their mean), and the rate of each of the `rounds`.
 Summary = dict[str, dict[str, Any]]
 
 
 class Cell(NamedTuple):
-    """One kind of work, by so many clients; `slow`: each write of a log takes 2 ms longer."""
+    """One kind of work, by so many clients; `slow`: on an emulated disk."""
 
     work: str
     slow: bool
@@ -76,6 +78,19 @@ class Cell(NamedTuple):
     def secured(self) -> bool:
         """Whether the servers require TLS and a password."""
         return self.work not in WORK
+
+    @property
+    def conditions(self) -> Conditions:
+        """The disk and the network."""
+        return Conditions(
+            flush_time=FLUSH_TIME if self.slow else 0,
+            round_trip=ROUND_TRIP if self.work in SERVICE_MS else 0,
+        )
+
+    @property
+    def writes(self) -> bool:
+        """Whether the work includes commits."""
+        return not self.work.endswith(("-connect", "-select"))
 
     @property
     def title(self) -> str:
@@ -112,7 +127,8 @@ def chosen(patterns: tuple[str, ...]) -> list[Cell]:
 class Clients:
     """The processes of one contestant, which share the clients of a cell."""
 
-    def __init__(self, processes: Sequence[Process], max_clients: int) -> None:
+    def __init__(self, processes: Sequence[Process], servers: Servers, max_clients: int) -> None:
+        self.servers = servers
         self._processes = processes
         self._is_counted = processes[0].name != C
         self._made = 0
@@ -125,12 +141,12 @@ class Clients:
         window = SECURED_MS if cell.work in SECURED else SERVICE_MS.get(cell.work, WINDOW_MS)
         if self._is_counted:
             self._all("window", window, PROCESSES)
-        replies = self._work(cell)
+        with self.servers.turn():
+            replies = self._work(cell)
+
         laps = sorted(lap for reply in replies for lap in reply["laps"])
-        if cell.slow and cell.work != "selects" and laps[0] < _DELAY:
+        if cell.slow and cell.work != "selects" and laps[0] < FLUSH_TIME:
             raise TurnError(f"a commit took {laps[0] * 1e3:.2f} ms: it has not waited for the disk")
-        if self._is_counted and (rows := order(self._processes[0], "count")["rows"]) != self._made:
-            raise TurnError(f"{self._made} commits have left {rows} rows")
         return {
             "rate": sum(reply["calls"] for reply in replies) / window * 1000,
             "cpu": statistics.mean(reply.get("cpu", 0) for reply in replies),
@@ -138,6 +154,13 @@ class Clients:
             "repeated": sum(reply.get("repeated", 0) for reply in replies),
             **{f"p{percent}": laps[len(laps) * percent // 100] for percent in (50, 99)},
         }
+
+    def finish(self) -> None:
+        """Let the servers come to rest after a cell, and check that they have kept each commit."""
+        self.servers.release()
+        self.servers.settle()
+        if self._is_counted and (rows := order(self._processes[0], "count")["rows"]) != self._made:
+            raise TurnError(f"{self._made} commits have left {rows} rows")
 
     def _work(self, cell: Cell) -> list[Reply]:
         """Return the replies for a window; one in which the machine stood still does not count."""
@@ -153,51 +176,75 @@ class Clients:
     def _all(self, operation: str, n: int, clients: int) -> list[Reply]:
         working = self._processes[:clients]
         threads = clients // len(working)
-        with ThreadPoolExecutor(len(working)) as pool:
-            return list(pool.map(lambda each: order(each, operation, n, threads), working))
+        return in_parallel(lambda each: order(each, operation, n, threads), working)
 
 
 class Stage:
     """The servers and clients for cells of one kind. Each starts when it is first needed."""
 
-    def __init__(self, cells: Sequence[Cell], places: Places, stack: ExitStack) -> None:
-        self._servers = Servers(places, stack, slow=cells[0].slow, secured=cells[0].secured)
-        self._max_clients, self._stack = max(cell.clients for cell in cells), stack
+    def __init__(self, cells: Sequence[Cell], setup: Setup, stack: ExitStack) -> None:
+        self._max_clients = max(cell.clients for cell in cells)
+        self._setup = setup
+        self._stack = stack
         self._clients: dict[str, Clients] = {}
+        self._absent: dict[str, str] = {}  # after an error, a contestant takes part no more
 
-    def clients(self, contestant: Contestant) -> Clients:
-        """Return the clients of a contestant, connected to its servers."""
-        if contestant.name not in self._clients:
-            addresses, database, more = self._servers.target(contestant.name == POSTGRES)
-            environment = {"MEMBER_CLOCKS": "", "WINDOW_MS": str(WINDOW_MS), **more}
-            started = (
-                Process(contestant, addresses, database, {**environment, "PROCESS": str(number)})
-                for number in range(1 if contestant.name == C else PROCESSES)
-            )
-            processes = [self._stack.enter_context(closing(each)) for each in started]
-            self._clients[contestant.name] = Clients(processes, self._max_clients)
-        return self._clients[contestant.name]
+    def measure(self, cell: Cell) -> dict[str, Any]:
+        """Run all rounds of a cell, and return its summary."""
+        names = [*cell.contestants, BASELINE] if OURS in cell.contestants else cell.contestants
+        turns: dict[str, list[dict[str, float]]] = defaultdict(list)
 
+        def for_each(step: Callable[[str], None]) -> None:
+            for name in names:
+                if name in self._setup.ready and name not in self._absent:
+                    try:
+                        step(name)
+                    except FAILURES as error:
+                        self._absent[name] = f"{cell.key}: {error}"
 
-def _measure_on(
-    stage: Stage, cells: Sequence[Cell], ready: dict[str, Contestant], rounds: int
-) -> Summary:
-    turns: dict[Cell, dict[str, list[dict[str, float]]]] = {cell: {} for cell in cells}
-    absent: dict[str, str] = {}  # after an error, a contestant takes part no more
-    for number in range(rounds):
-        for cell in cells:
-            if cell is SLEEPER_CELL and number:  # it is long, and shows no close contest
-                continue
-            for name in cell.contestants[:: -1 if number % 2 else 1]:
-                if name not in ready or name in absent:
-                    continue
-                try:
-                    figures = stage.clients(ready[name]).turn(cell)
-                except FAILURES as error:
-                    absent[name] = f"{cell.key}: {error}"
-                else:
-                    turns[cell].setdefault(name, []).append(figures)
-    return {cell.key: summarise(cell, turns[cell], absent) for cell in cells}
+        def turn(name: str) -> None:
+            turns[name].append(self._clients[name].turn(cell))
+
+        for_each(lambda name: self._start(name, cell))
+        for_each(lambda name: self._warm_up(name, cell))
+        for _ in range(self._rounds(cell)):
+            for_each(turn)
+        for_each(lambda name: self._clients[name].finish())
+        return summarise(cell, turns, self._absent)
+
+    def _rounds(self, cell: Cell) -> int:
+        if cell.work == SLEEPER:  # it is long, and shows no close contest
+            return 1
+        if cell.work in SECURED:
+            return self._setup.rounds
+        return max(1, round(self._setup.rounds * SHARE))
+
+    def _start(self, name: str, cell: Cell) -> None:
+        if name in self._clients:
+            return
+
+        contestant = self._setup.ready[name]
+        servers = start_servers(
+            contestant, cell.conditions, self._setup, self._stack, secured=cell.secured
+        )
+        processes = []
+        for number in range(1 if name == C else PROCESSES):
+            environment = {
+                **servers.login,
+                "MEMBER_CLOCKS": "",
+                "WINDOW_MS": str(WINDOW_MS),
+                "PROCESS": str(number),
+            }
+            process = Process(contestant, [servers.address], servers.database, environment)
+            processes.append(self._stack.enter_context(closing(process)))
+        self._stack.callback(servers.release)  # before the clients disconnect
+        self._clients[name] = Clients(processes, servers, self._max_clients)
+
+    def _warm_up(self, name: str, cell: Cell) -> None:
+        servers = self._clients[name].servers
+        if cell.writes and not self._setup.quick:
+            servers.warm_up()
+        servers.freeze()
 
 
 def summarise(
@@ -207,25 +254,25 @@ def summarise(
     medians = {
         name: {
             **{key: statistics.median(each[key] for each in found) for key in found[0]},
+            # A median would hide the rounds that have a checkpoint.
+            "rate": statistics.mean(each["rate"] for each in found),
             "rounds": [each["rate"] for each in found],
         }
         for name, found in turns.items()
         if name not in absent
     }
-    missing = {name: absent[name] for name in cell.contestants if name in absent}
+    missing = {name: absent[name] for name in (*cell.contestants, BASELINE) if name in absent}
     return {**cell._asdict(), "contestants": medians, "absent": missing}
 
 
-def measure(
-    cells: Sequence[Cell], places: Places, ready: dict[str, Contestant], rounds: int
-) -> Iterator[Summary]:
-    """Yield the figures of one kind of servers after the other: by disk, and open or secured."""
+def measure(cells: Sequence[Cell], setup: Setup) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the items of a `Summary`, for one kind of servers after the other."""
     for slow, secured in itertools.product(DISKS, (False, True)):
         if here := [cell for cell in cells if (cell.slow, cell.secured) == (slow, secured)]:
             with ExitStack() as stack:
-                count = rounds if here[0].work in SECURED else max(1, round(rounds * SHARE))
-                found = _measure_on(Stage(here, places, stack), here, ready, count)
-            yield found
+                stage = Stage(here, setup, stack)
+                for cell in here:
+                    yield cell.key, stage.measure(cell)
 
 
 COMPARED_HEADS = (
@@ -275,15 +322,14 @@ def _compared_rows(summary: Summary) -> Iterator[list[str]]:
 
 
 def _secured_rows(summary: Summary) -> Iterator[list[str]]:
-    """Rows for `SECURED_HEADS`; the ratio is the median of the rounds' ratios."""
+    """Rows for `SECURED_HEADS`."""
     for cell in SECURED_CELLS:
         if found := figures_of(summary, cell):
             ours, theirs = sides = [found.get(name) for name in cell.contestants]
-            ratios = map(truediv, ours["rounds"], theirs["rounds"]) if ours and theirs else None
             yield [
                 *(SECURED[cell.work], str(cell.clients)),
                 *(f"{side['rate']:,.0f}" if side else "" for side in sides),
-                f"{statistics.median(ratios):.2f}" if ratios else "",
+                f"{ours['rate'] / theirs['rate']:.2f}" if ours and theirs else "",
                 ", ".join(f"{side['cpu'] * 1e6:.0f}" for side in sides if side),
             ]
 

@@ -8,7 +8,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +31,7 @@ class Contestant(NamedTuple):
 
     name: str
     words: tuple[str, ...]
+    checkout: Path | None = None  #: of its driver and members, if that is not this one
 
 
 def _run(command: Sequence[str], what: str, **environment: str) -> str:
@@ -48,12 +51,12 @@ def _run(command: Sequence[str], what: str, **environment: str) -> str:
     return done.stdout
 
 
-def _compiled(source: Path, command: Sequence[str], what: str, **environment: str) -> str:
+def compiled(source: Path, command: Sequence[str], what: str, **environment: str) -> str:
     """Path of the program that `command` makes at `-o` unless it is newer than `source`."""
     target = BUILT / source.stem
     if not target.exists() or target.stat().st_mtime < source.stat().st_mtime:
         BUILT.mkdir(exist_ok=True)
-        fresh = target.with_suffix(f".{os.getpid()}")
+        fresh = target.with_suffix(f".{threading.get_native_id()}")
         _run([*command, "-o", str(fresh), str(source)], what, **environment)
         fresh.replace(target)
     return str(target)
@@ -63,7 +66,7 @@ def _floor() -> tuple[str, ...]:
     if shutil.which("cc") is None:
         raise AbsentError("no C compiler")
     command = ["cc", "-O2", "-pthread"]
-    return (_compiled(FOLDER / "floor.c", command, "the C floor does not compile"),)
+    return (compiled(FOLDER / "floor.c", command, "the C floor does not compile"),)
 
 
 def _go() -> tuple[str, ...]:
@@ -74,7 +77,7 @@ def _go() -> tuple[str, ...]:
     source, what = FOLDER / "godqlite.go", "the Go program does not compile"
     # Without cgo it needs no C compiler and no headers.
     flags = {"GO111MODULE": "off", "GOPATH": GOPATH, "CGO_ENABLED": "0"}
-    return (_compiled(source, ["go", "build"], what, **flags),)
+    return (compiled(source, ["go", "build"], what, **flags),)
 
 
 def _peer_python() -> str:
@@ -105,13 +108,6 @@ def _peer(script: str) -> tuple[str, ...]:
         _run([str(python), "-m", "pip", "install", "--quiet", *PEERS], "pip install")
         stamp.write_text(repr(PEERS), encoding="utf-8")
     return (str(python), str(FOLDER / script), "peer")
-
-
-def slow_log() -> tuple[str, ...]:
-    """Words before a server's command, so that each write of its log takes 2 ms longer."""
-    command = ["cc", "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
-    library = _compiled(FOLDER / "slow_log.c", command, "slow_log.c does not compile")
-    return ("env", f"LD_PRELOAD={library}")
 
 
 def _unpack_postgres(target: Path) -> None:
@@ -149,21 +145,39 @@ def _installed(requirement: str) -> Path:
     return folder
 
 
-def _python_with(*requirements: str) -> tuple[str, ...]:
-    """This Python, with further packages and `benchmarks` on its path."""
-    folders = [FOLDER.parents[1], *map(_installed, requirements)]
-    return ("env", f"PYTHONPATH={os.pathsep.join(map(str, folders))}", sys.executable)
+def python_of(checkout: Path | None, *requirements: str) -> tuple[str, ...]:
+    """The Python of a checkout (None: this one), with further packages and our `benchmarks`."""
+    # The root of this checkout on the path would hide the driver of the other one.
+    folder = BUILT / "path"
+    folder.mkdir(parents=True, exist_ok=True)
+    with suppress(FileExistsError):
+        (folder / "benchmarks").symlink_to("../../benchmarks")
+
+    path = os.pathsep.join(map(str, [folder, *map(_installed, requirements)]))
+    launcher = ("env", f"--chdir={folder}", f"PYTHONPATH={path}")
+    if checkout is None:
+        return (*launcher, sys.executable)
+    return (*launcher, f"PYTHONPYCACHEPREFIX={BUILT}/bytecode", f"{checkout}/.venv/bin/python")
+
+
+def check_baseline(checkout: Path) -> None:
+    """Raise `AbsentError` unless the checkout's environment runs that checkout's code."""
+    script = "import dqlite_dbapi, dqlite_node._ffi; print(dqlite_dbapi.__file__)"
+    what = f"{checkout} is not built (run `make ready-test` there)"
+    driver = _run([*python_of(checkout), "-c", script], what).strip()
+    if not Path(driver).is_relative_to(checkout):
+        raise AbsentError(f"the environment of {checkout} imports another driver: {driver}")
 
 
 def _postgres_writers() -> tuple[str, ...]:
     postgres_programs()  # or the contestant is absent
-    return (*_python_with(PSYCOPG), str(FOLDER / "writers.py"), "postgres")
+    return (*python_of(None, PSYCOPG), str(FOLDER / "writers.py"), "postgres")
 
 
-def _modelled(kind: str, *drivers: str) -> tuple[str, ...]:
+def _modelled(kind: str, *drivers: str, checkout: Path | None = None) -> tuple[str, ...]:
     if kind == "postgres":
         postgres_programs()  # or the contestant is absent
-    return (*_python_with("uvloop", *drivers), "-m", "benchmarks.workloads.client", kind)
+    return (*python_of(checkout, "uvloop", *drivers), "-m", "benchmarks.workloads.client", kind)
 
 
 def _own(script: str, kind: str) -> Callable[[], tuple[str, ...]]:
@@ -198,7 +212,12 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "driver asyncio": _own("aio.py", "driver"),
     "driver SQLAlchemy": _own("alchemy.py", "driver"),
 }
-NAMES = tuple(_COMMANDS)
+#: Those that run the driver of another checkout.
+_BASELINES: dict[str, Callable[[Path], tuple[str, ...]]] = {
+    "modelled, baseline": lambda path: _modelled("driver", checkout=path),
+    "writers, baseline": lambda path: (*python_of(path), str(FOLDER / "writers.py"), "driver"),
+}
+NAMES = (*_COMMANDS, *_BASELINES)
 FOREIGN = (
     "writers, PostgreSQL",
     "modelled, PostgreSQL",
@@ -209,13 +228,18 @@ FOREIGN = (
 )
 
 
-def build(names: Sequence[str]) -> tuple[dict[str, Contestant], dict[str, str]]:
+def build(
+    names: Sequence[str], baseline: Path | None = None
+) -> tuple[dict[str, Contestant], dict[str, str]]:
     """Make what the contestants need; those that are ready, and why the others are absent."""
     ready: dict[str, Contestant] = {}
     absent: dict[str, str] = {}
     for name in names:
         try:
-            ready[name] = Contestant(name, _COMMANDS[name]())
+            if name in _COMMANDS:
+                ready[name] = Contestant(name, _COMMANDS[name]())
+            elif baseline is not None:
+                ready[name] = Contestant(name, _BASELINES[name](baseline), baseline)
         except AbsentError as error:
             absent[name] = str(error)
     return ready, absent

@@ -28,8 +28,10 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from dqlite_dbapi import Busy
 
 ACCOUNTS, LINES = 1000, 3
-#: Seconds that a service's statement takes on the network, and that its requests wait for others.
-NETWORK, CALL, SLOW_CALL, SLEEP = 0.001, 0.02, 1.0, 10.0
+#: Seconds for which a service's requests wait for others.
+CALL = 0.02
+SLOW_CALL = 1.0
+SLEEP = 10.0
 PROCESS = int(os.environ["PROCESS"])
 URLS = {
     "driver": "dqlite://{}/{}",
@@ -150,14 +152,6 @@ def _order_and_wait(session: Session, seconds: float) -> None:
     time.sleep(seconds)
 
 
-def _with_network(engine: sa.Engine) -> sa.Engine:
-    """Return an engine with the same pool, and a network's delay before each request."""
-    distant = engine.execution_options()
-    for name in ("before_cursor_execute", "commit"):
-        sa.event.listen(distant, name, lambda *_: time.sleep(NETWORK))
-    return distant
-
-
 class Contestant:
     """One engine, and an operation a method."""
 
@@ -169,11 +163,11 @@ class Contestant:
         self._window = 0.0  # seconds
         self._failures: list[Exception] = []
         self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
-        self._distant = _with_network(self._engine)
-        self._unordered = self._distant
+        self._unordered = self._engine
         if "begin=concurrent" in url:
-            engine = sa.create_engine(f"{url}&ordered_keys=false", pool_size=16, max_overflow=0)
-            self._unordered = _with_network(engine)
+            self._unordered = sa.create_engine(
+                f"{url}&ordered_keys=false", pool_size=16, max_overflow=0
+            )
 
     def prepare(self, _n: int, _m: int) -> Reply:
         """Make the tables, when the server has all its copies."""
@@ -273,7 +267,7 @@ class Contestant:
         if PROCESS:
             return self._serve(_place_order, begin, threads)
         time.sleep(max(begin / 1000 - time.monotonic(), 0))
-        self._request(lambda session: _order_and_wait(session, SLEEP), self._distant)
+        self._request(lambda session: _order_and_wait(session, SLEEP), self._engine)
         return {"made": 1, "calls": 0, "laps": []}
 
     def _serve(
@@ -284,7 +278,7 @@ class Contestant:
         engine: sa.Engine | None = None,
     ) -> Reply:
         self._failures.clear()
-        reply = self._repeat(lambda: self._request(work, engine or self._distant), begin, threads)
+        reply = self._repeat(lambda: self._request(work, engine or self._engine), begin, threads)
         return {**reply, "repeated": len(self._failures)}
 
     def _request(self, work: Callable[[Session], object], engine: sa.Engine) -> None:

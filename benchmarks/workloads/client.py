@@ -1,7 +1,8 @@
 """One process of a workload, which obeys the orders of `contestants/harness.py`.
 
 Usage: client.py driver|concurrent|postgres ADDRESSES DATABASE. WORKLOAD is the workload's key,
-PROCESS the number of this process, and BENCH_LOGIN, if set, the `user:password@` of the URL.
+PROCESS the number of this process, ORDERS the size of that table, and BENCH_LOGIN, if set, the
+`user:password@` of the URL.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ class Client:
     """An order is a method. The connections stay open between turns."""
 
     def __init__(
-        self, workload: Workload, url: str, number: int, loop: asyncio.AbstractEventLoop
+        self, workload: Workload, database: Database, number: int, loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._workload, self._database, self._number = workload, Database(url), number
+        self._workload, self._database, self._number = workload, database, number
         self._await, self._stack = loop.run_until_complete, AsyncExitStack()
         self._operation: Callable[[], Any]
 
@@ -73,20 +74,33 @@ class Client:
     def _repeat(self, permits: Iterator[object]) -> Reply:
         """Run an operation for each item."""
         database, operation = self._database, self._operation
+        laps: list[float] = []
 
-        async def task() -> int:
-            return len([await operation() for _ in permits])
+        async def task() -> None:
+            for _ in permits:
+                begun = time.monotonic()
+                await operation()
+                laps.append(time.monotonic() - begun)
 
-        async def all_tasks() -> int:
-            return sum(await asyncio.gather(*(task() for _ in range(self._workload.tasks))))
+        async def all_tasks() -> None:
+            await asyncio.gather(*(task() for _ in range(self._workload.tasks)))
 
         database.confirmed.clear()
         database.retries = 0
         if self._workload.tasks:
-            calls = self._await(all_tasks())
+            self._await(all_tasks())
         else:
-            calls = len([operation() for _ in permits])
-        return {"calls": calls, "retries": database.retries, "confirmed": dict(database.confirmed)}
+            for _ in permits:
+                begun = time.monotonic()
+                operation()
+                laps.append(time.monotonic() - begun)
+
+        return {
+            "laps": laps,
+            "ended": time.monotonic(),
+            "retries": database.retries,
+            "confirmed": dict(database.confirmed),
+        }
 
 
 def main(kind: str, addresses: str, database: str) -> None:
@@ -96,7 +110,8 @@ def main(kind: str, addresses: str, database: str) -> None:
     server = os.environ.get("BENCH_LOGIN", "") + addresses.split(",", maxsplit=1)[0]
     workload, number = WORKLOADS[os.environ["WORKLOAD"]], int(os.environ["PROCESS"])
     url = URLS[kind].format(server, database)
-    with closing(Client(workload, url, number, uvloop.new_event_loop())) as client:
+    target = Database(url, int(os.environ["ORDERS"]))
+    with closing(Client(workload, target, number, uvloop.new_event_loop())) as client:
         serve(client)
 
 

@@ -9,7 +9,7 @@ from contextlib import closing
 from importlib import import_module
 from typing import Any
 
-import sqlalchemy as sa
+ORDERS = 100_000  #: rows with which that table starts, by default
 
 
 class InconsistentError(Exception):
@@ -30,17 +30,14 @@ def letters(count: int) -> str:
 class Database:
     """A database, as one process uses it. PostgreSQL runs its default level, READ COMMITTED."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, orders: int = ORDERS) -> None:
         self.url = url
+        self.orders = orders
         self.is_postgres = url.startswith("postgresql:")
         self.is_concurrent = "begin=concurrent" in url
         self.driver = import_module("psycopg" if self.is_postgres else "dqlite_dbapi")
         self.confirmed: Counter[str] = Counter()  #: commits, by the names that `audit` uses
         self.retries = 0
-
-    def engine(self) -> sa.Engine:
-        """Return a new engine."""
-        return sa.create_engine(self.url.replace("postgresql:", "postgresql+psycopg:"))
 
     def translate(self, sql: str) -> str:
         """Adapt a statement, which may have `?` and FOR UPDATE, to the driver."""

@@ -180,9 +180,9 @@ DECK = [new_order, payment] * 10 + [order_status, delivery, stock_level]
 class Terminal:
     """Runs the transactions of a shuffled deck, for one warehouse."""
 
-    def __init__(self, database: Database, number: int, delay: float = 0) -> None:
-        """`delay`: seconds before each statement, as for a network."""
-        self._database, self._warehouse, self._delay = database, _next_warehouse(number), delay
+    def __init__(self, database: Database, number: int) -> None:
+        self._database = database
+        self._warehouse = _next_warehouse(number)
         self._connection = database.driver.connect(database.url)
         self._cursor, self._translate = self._connection.cursor(), cache(database.translate)
         self._deck: list[Callable[[Run, int], Work]] = []
@@ -206,8 +206,6 @@ class Terminal:
             self._database.confirmed[kind.__name__] += 1
 
     def _run(self, sql: str, *values: object) -> Any:
-        if self._delay:
-            time.sleep(self._delay)
         self._cursor.execute(self._translate(sql), values)
         return self._cursor.fetchall() if sql.startswith("SELECT") else self._cursor.rowcount
 

@@ -11,7 +11,19 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import cases, contestants, figures, goals, modelled, page, worlds, writers
+from benchmarks import (
+    baseline,
+    cases,
+    commits,
+    contestants,
+    emulation,
+    figures,
+    goals,
+    modelled,
+    page,
+    worlds,
+    writers,
+)
 from benchmarks.run import main
 
 pytestmark = pytest.mark.release
@@ -27,8 +39,8 @@ def case(unit: str = "us") -> cases.Case:
 
 
 def side_by_side(**absent: str) -> writers.Summary:
-    """Three rounds of two cells, with a median of 300 commits a second, and 200 for PostgreSQL."""
-    rates = {writers.OURS: (300, 900, 100), writers.POSTGRES: (200,) * 3, writers.C: (5000,) * 3}
+    """Three rounds of two cells, with a mean of 300 commits a second, and 200 for PostgreSQL."""
+    rates = {writers.OURS: (300, 500, 100), writers.POSTGRES: (200,) * 3, writers.C: (5000,) * 3}
     turns = {
         name: [{"rate": rate, "p50": 1 / rate, "p99": 3 / rate} for rate in found]
         for name, found in rates.items()
@@ -38,6 +50,11 @@ def side_by_side(**absent: str) -> writers.Summary:
         cell.key: writers.summarise(cell, {name: turns[name] for name in cell.contestants}, absent)
         for cell in cells
     }
+
+
+def side(rate: float, cpu: float) -> dict[str, Any]:
+    costs = {"cpu": cpu, "flushes": 2, "disk_bytes": 8000}
+    return {"rounds": [rate], "p99": 1 / rate, "checkpoints": 5, "costs": costs}
 
 
 def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
@@ -51,7 +68,7 @@ def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
         "select1": figures.summarise(case(unit)._replace(turns=turns), replies, {"Go": "no Go"})
     }
     names = ("libdqlite", "kernel", "processors", "python", "taken")
-    machine = {**dict.fromkeys(names, "?"), "load": 0.5}
+    machine = {**dict.fromkeys(names, "?"), "load": 0.5, "file system": "ext4", "orders": 1000}
     return {
         "machine": machine,
         "absent": {"Go": "no Go"},
@@ -63,6 +80,13 @@ def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
                 modelled.POSTGRES: {"rounds": [1, 1, 10], "retries": 0},
             },
             "modelled-queue": {"error": "a job has run twice"},
+        },
+        "commits": {
+            "commits-queue-flush": {
+                commits.OURS: side(200, cpu=0.001),
+                commits.BASELINE: side(100, cpu=0.004),
+                commits.POSTGRES: side(400, cpu=0.001),
+            },
         },
         "goals": goals.results(summary),
     }
@@ -85,6 +109,7 @@ def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
 
 
 @pytest.mark.programs
+@pytest.mark.root
 def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,12 +118,11 @@ def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
     monkeypatch.setattr(writers, "SECURED_MS", 100)
     monkeypatch.setattr(writers, "WINDOW_MS", 300)
     monkeypatch.setitem(writers.SERVICE_MS, "service-eight", 600)
-    monkeypatch.setattr(worlds, "PATIENT", {"network_latency_ms": 400})
     out = tmp_path / "figures.json"
     keys = ["writers-orm-slow-16", "writers-autocommit-slow-1", "writers-selects-slow-16"]
     keys.append("writers-service-eight-slow-16")
     keys += [cell.key for cell in writers.SECURED_CELLS if cell.clients == 1]
-    options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
+    options = ["--quick", "--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
     options += [f"--plots={tmp_path}", *(f"--case={key}" for key in keys)]
     done = CliRunner().invoke(main, options, catch_exceptions=False)
     assert done.exit_code == 0, done.output
@@ -112,14 +136,66 @@ def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
 
 @pytest.mark.programs
 def test_a_modelled_workload_is_measured_in_both_modes(tmp_path: Path) -> None:
-    options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", "--case=modelled-sysbench"]
+    options = [
+        "--quick",
+        "--no-peers",
+        "--rounds=1",
+        f"--disk={tmp_path}",
+        "--case=modelled-sysbench",
+    ]
     done = CliRunner().invoke(main, options, catch_exceptions=False)
-    assert (done.exit_code, done.output.count("sysbench")) == (0, 2), done.output
+    assert (done.exit_code, done.stdout.count("sysbench")) == (0, 2), done.output
 
 
-def test_the_table_of_modelled_workloads_compares_round_by_round() -> None:
+def test_the_table_of_modelled_workloads_compares_means() -> None:
     _, rows = modelled.tables(report()["modelled"])["modelled"]
-    assert [row[1:] for row in rows] == [["20", "1", "3.00", "2.00 to 20.00", "7"]]
+    assert [row[1:] for row in rows] == [["17", "4", "4.33", "2.00 to 20.00", "7"]]
+
+
+@pytest.mark.programs
+@pytest.mark.root
+def test_commits_are_counted_on_emulated_disks_which_are_then_removed(tmp_path: Path) -> None:
+    out = tmp_path / "figures.json"
+    options = ["--no-peers", "--rounds=2", "--seconds=0.5", "--orders=100", "--file-system=xfs"]
+    options += [f"--disk={tmp_path}", f"--json={out}", "--case=commits-orders-1-flush"]
+    done = CliRunner().invoke(main, options, catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+
+    costs = json.loads(out.read_bytes())["commits"]["commits-orders-1-flush"][commits.OURS]["costs"]
+    assert costs["flushes"] > 0
+    assert min(costs["disk_bytes"], costs["follower_bytes"]) > 4096
+    assert str(tmp_path) not in Path("/proc/mounts").read_text(encoding="utf-8")
+    assert list(tmp_path.iterdir()) == [out]
+
+
+def test_rows_that_need_root_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(emulation.os, "geteuid", lambda: 1000)
+    keys = ["commits-plain-flush", "writers-orm-slow-1"]
+    done = CliRunner().invoke(main, [f"--case={key}" for key in keys])
+    assert done.exit_code == 0, done.output
+    assert all(f"{key}: its emulated disk needs root" in done.output for key in keys)
+
+
+def test_a_baseline_has_to_be_built(tmp_path: Path) -> None:
+    done = CliRunner().invoke(main, ["--case=modelled-queue", f"--baseline={tmp_path}"])
+    assert (done.exit_code, "is not built" in done.output) == (2, True)
+
+
+def test_a_baseline_is_compared_with_both_other_sides() -> None:
+    _, [row] = baseline.tables(report())["baseline"]
+    assert row[1:] == ["200", "100", "2.00", "2.00 to 2.00", "0.50, 0.25", "5.0, 10.0", "0.25"]
+
+
+def test_a_saved_run_gives_a_page_the_costs_of_one_commit(tmp_path: Path) -> None:
+    """A job takes two commits."""
+    saved = tmp_path / "figures.json"
+    saved.write_text(json.dumps({**report(), "modelled": {}}))
+    path = tmp_path / "page.md"
+    path.write_text("<!-- commit costs -->\n<!-- end -->\n")
+
+    CliRunner().invoke(main, [f"--from-json={saved}", f"--page={path}"], catch_exceptions=False)
+    assert "| dqlite | 1.00 | 4.0 |  | 500 | 5 |" in path.read_text(encoding="utf-8")
+    assert "baseline" not in path.read_text(encoding="utf-8")
 
 
 def test_the_cells_that_are_compared_with_postgresql() -> None:
@@ -130,7 +206,7 @@ def test_the_cells_that_are_compared_with_postgresql() -> None:
     assert writers.chosen(("select1",)) == []
 
 
-def test_the_table_of_writers_has_medians_of_the_rounds() -> None:
+def test_the_table_of_writers_sums_up_the_rounds() -> None:
     _, rows = writers.tables(side_by_side())["writers"]
     assert [row[1:] for row in rows] == [["1", "300", "200", "1.50", "10.0, 15.0"]]
 
@@ -142,14 +218,14 @@ def test_the_table_of_a_service_compares_both_modes_with_postgresql() -> None:
     assert [row[1:] for row in rows] == [["100", "200", "400", "0.25", "0.50"]]
 
 
-def test_the_secured_table_compares_round_by_round() -> None:
+def test_the_secured_table_compares_means() -> None:
     cell, rates = (
         writers.SECURED_CELLS[0],
         {writers.OURS: (2, 20, 20), writers.POSTGRES: (1, 1, 10)},
     )
     turns = {name: [{"rate": rate, "cpu": 5e-6} for rate in each] for name, each in rates.items()}
     _, rows = writers.tables({cell.key: writers.summarise(cell, turns, {})})["secured"]
-    assert [row[1:] for row in rows] == [["1", "20", "1", "2.00", "5, 5"]]
+    assert [row[1:] for row in rows] == [["1", "14", "4", "3.50", "5, 5"]]
 
 
 def test_writers_that_have_failed_have_no_figures() -> None:
@@ -167,7 +243,7 @@ def test_a_run_of_writers_alone_keeps_the_other_tables(tmp_path: Path) -> None:
 def test_the_cases_are_listed() -> None:
     lines = CliRunner().invoke(main, ["--list"]).output.splitlines()
     keys = [each.key for each in (*cases.CASES, *writers.CELLS)]
-    assert [line.split()[0] for line in lines] == [*keys, *modelled.CASES]
+    assert [line.split()[0] for line in lines] == [*keys, *modelled.CASES, *commits.CASES]
 
 
 def test_an_unknown_case_is_refused() -> None:
@@ -179,7 +255,7 @@ def test_keys_are_unique_and_every_turn_has_its_contestant() -> None:
     assert len({each.key for each in cases.CASES}) == len(cases.CASES)
     taking_part = {turn.contestant for each in cases.CASES for turn in each.turns}
     taking_part.update(*(cell.contestants for cell in writers.CELLS))
-    taking_part.update(*map(modelled.contestants_of, modelled.CASES))
+    taking_part.update(*(each.contestants for each in modelled.CASES.values()), [writers.BASELINE])
     assert taking_part == set(contestants.NAMES)
     assert all(len({turn.label for turn in each.turns}) == len(each.turns) for each in cases.CASES)
 

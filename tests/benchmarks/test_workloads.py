@@ -10,7 +10,7 @@ import pytest
 import dqlite_dbapi
 from benchmarks.workloads import WORKLOADS
 from benchmarks.workloads.client import Client
-from benchmarks.workloads.database import InconsistentError
+from benchmarks.workloads.database import Database, InconsistentError
 
 pytestmark = pytest.mark.release
 
@@ -21,21 +21,28 @@ def url(single, database):
 
 
 @pytest.fixture
-def client(key, url):
+def is_concurrent():
+    return False
+
+
+@pytest.fixture
+def client(key, url, is_concurrent):
     workload = WORKLOADS[key]
-    option = "?begin=concurrent" if key == "tpcc-distant" else ""
+    option = "?begin=concurrent" if is_concurrent else ""
     with (
         closing(asyncio.new_event_loop()) as loop,
-        closing(Client(workload, url + option, 0, loop)) as made,
+        closing(Client(workload, Database(url + option, orders=100), 0, loop)) as made,
     ):
         made.load()
         yield made
 
 
-@pytest.mark.parametrize("key", WORKLOADS)
+@pytest.mark.parametrize(
+    ("key", "is_concurrent"), [*((key, False) for key in WORKLOADS), ("tpcc", True)]
+)
 def test_the_tables_have_the_confirmed_work(client):
     done, stored = client.warm(23), client.audit()["stored"]
-    assert done["calls"] == 23
+    assert len(done["laps"]) == 23
     assert stored == {name: done["confirmed"].get(name, 0) for name in stored}
 
 
@@ -45,10 +52,10 @@ def test_the_tables_have_the_confirmed_work(client):
         ("techempower-updates", "UPDATE world SET number = 8 WHERE id = 7", "their numbers"),
         ("sysbench", "DELETE FROM sbtest WHERE id = 7", "no row is missing"),
         ("queue", "UPDATE job SET state = 'done', runs = 2 WHERE id = 7", "has run once"),
-        ("tpcc-local", "UPDATE warehouse SET ytd = 0; UPDATE district SET ytd = 1", "1, 8, 9$"),
-        ("tpcc-local", "DELETE FROM new_order WHERE o IN (99, 150)", "2, 3, 5, 11$"),
-        ("tpcc-local", "UPDATE order_line SET delivered = 'now' WHERE o = 99", "7, 10, 12$"),
-        ("tpcc-local", "UPDATE orders SET lines = 1; UPDATE stock SET ytd = 1", "4, 6, stock$"),
+        ("tpcc", "UPDATE warehouse SET ytd = 0; UPDATE district SET ytd = 1", "1, 8, 9$"),
+        ("tpcc", "DELETE FROM new_order WHERE o IN (99, 150)", "2, 3, 5, 11$"),
+        ("tpcc", "UPDATE order_line SET delivered = 'now' WHERE o = 99", "7, 10, 12$"),
+        ("tpcc", "UPDATE orders SET lines = 1; UPDATE stock SET ytd = 1", "4, 6, stock$"),
     ],
 )
 def test_damage_is_noticed(client, url, damage, condition):
