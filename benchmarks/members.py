@@ -14,12 +14,13 @@ from benchmarks.contestants.harness import tables
 from benchmarks.emulation import Emulation, free_ports
 from benchmarks.processes import companion
 from benchmarks.servers import Servers
-from dqlite_node.data.checkpoint.apply import BATCH_BYTES, Base
+from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import HOST
 
 #: An election takes at least 15 times as long, so members can be frozen for 45 s.
 NETWORK_LATENCY_MS = 3000
+SEGMENT_SIZE = 8 << 20  #: bytes
 MAX_WARM_UP = 6.0  #: seconds
 TIMEOUT = 300.0  #: seconds to wait for checkpoints
 
@@ -72,7 +73,7 @@ class Members(Servers):
         self._wait_for_backlog(0)
 
     def warm_up(self, work: Callable[[], object] | None = None) -> None:
-        """Reach the steady state, in which each new segment costs a checkpoint and a compression.
+        """Reach the steady state, in which the log is checkpointed and compressed as it grows.
 
         New or rested members put that work off for dozens of megabytes. Freeze them right after.
         """
@@ -88,8 +89,8 @@ class Members(Servers):
         self._usual_backlog = self._backlog()
 
     def catch_up(self) -> None:
-        """Wait for checkpoints that have fallen behind by more than one."""
-        self._wait_for_backlog(self._usual_backlog + BATCH_BYTES)
+        """Wait for checkpoints that have fallen behind by more than a segment."""
+        self._wait_for_backlog(self._usual_backlog + SEGMENT_SIZE)
 
     def last_checkpoint(self) -> int:
         """Return the last entry that the leader has checkpointed."""
