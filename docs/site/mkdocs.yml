@@ -95,6 +95,7 @@ nav:
       - how-to/directory.md
       - how-to/app.md
       - how-to/services.md
+      - how-to/two-servers.md
       - how-to/disk.md
       - how-to/passwords.md
       - how-to/tls.md

@@ -60,7 +60,7 @@ _OPTION_HINTS = {
     "timezone": "it is for SQLAlchemy's DateTime columns, and belongs in the engine's URL",
     "bind": "the option bind_address says where a member listens",
     **dict.fromkeys(
-        ("archive", "bootstrap", "failure_domain", "standbys", "voters", "weight"),
+        ("archive", "bootstrap", "failure_domain", "standbys", "tiebreaker", "voters", "weight"),
         "with dir, pass further options of the member in the keyword member_options={...}",
     ),
     **dict.fromkeys(

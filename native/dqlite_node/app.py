@@ -71,6 +71,8 @@ class App(AppCompat):
     tls: certificate for peers and clients, and for the connections that the application makes.
     secret_file, secret: as for `Node`. The application's connections use it, unless they get a
         `user`.
+    tiebreaker: for a small or distant member. It votes and has the data, but hands leadership to a
+        voter with a lower weight as soon as one can take it.
     client_options: further options for every connection that the application makes.
     """
 
@@ -104,6 +106,7 @@ class App(AppCompat):
         standbys: int = 3,
         failure_domain: int = 0,
         weight: int = 0,
+        tiebreaker: bool = False,
         adjust_interval: float = 10.0,
         bootstrap: bool | None = None,
         tls: TLSFiles | None = None,

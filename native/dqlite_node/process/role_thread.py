@@ -9,6 +9,7 @@ from dqlite_dbapi import Client, NodeInfo
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership.role_manager import RoleManager
+from dqlite_node.cluster.membership.tiebreaker import Tiebreaker
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -36,6 +37,7 @@ class RoleThread:
         self._report = report
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
         self._manager: RoleManager | None = None
+        self._tiebreaker: Tiebreaker | None = None
         self._client: Client | None = None
         self._position: tuple[int, int] | None = None  # as the leader, before the last tick
         self._member_id = 0
@@ -71,6 +73,16 @@ class RoleThread:
         if self._manager is None:
             known, targets = self._members.members, Targets(roles.voters, roles.standbys)
             self._manager = RoleManager(member_id, settings.address, known, targets, roles.interval)
+            if settings.tiebreaker:
+                self._tiebreaker = Tiebreaker(member_id, settings.address, roles.interval)
+
+        # The handover comes first, since adjusting the roles waits for members that are down.
+        if self._tiebreaker and self._manager.is_settled and libdqlite.leads():
+            self._client = self._members.listed_client(CALL_TIMEOUT)
+            self._tiebreaker.tick(self._client)
+            if self._client.closed:  # by `stop`
+                return
+
         manager, position = self._manager, libdqlite.leader_position()
         if position and position == self._position and manager.is_idle:
             return
@@ -86,4 +98,6 @@ class RoleThread:
         manager, roles = self._manager, self._settings.roles
         if manager is None or roles is None or not manager.is_settled:
             return TICK
-        return min(LEADER_TICK if manager.leads else FOLLOWER_TICK, roles.interval)
+        # A tiebreaker has to notice soon that it was elected.
+        is_urgent = manager.leads or self._settings.tiebreaker
+        return min(LEADER_TICK if is_urgent else FOLLOWER_TICK, roles.interval)

@@ -60,7 +60,7 @@ def hand_over(client: Client, member_id: int, *, with_role: bool, is_app: bool) 
         has_successor = any(_try_assign(client, change) for change in compared)
     if leads:
         new_leader = _find_new_leader(client, member_id)
-        leads = new_leader is None or not _try_transfer(client, new_leader)
+        leads = new_leader is None or not try_transfer(client, new_leader)
     if not leads and (has_successor or any(_try_assign(client, each) for each in successors)):
         client.assign(member_id, Role.SPARE)
     elif not leads and with_role and is_app and _is_one_of_two_voters(states, member_id):
@@ -125,7 +125,8 @@ def _try_assign(client: Client, change: Assignment) -> bool:
     return True
 
 
-def _try_transfer(client: Client, member_id: int) -> bool:
+def try_transfer(client: Client, member_id: int) -> bool:
+    """Offer leadership to a voter, log the outcome, and return whether it has taken over."""
     try:
         client.transfer(member_id)
         _log.info("leadership passed to %s", client.leader())

@@ -1,0 +1,186 @@
+"""A tiebreaker passes leadership on: with real members, and with a played cluster and clock."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from dqlite_dbapi import Health, MemberHealth, NotSupportedError, OperationalError, Profile, Role
+from dqlite_node import App, Node, NodeError
+from dqlite_node.cluster.membership import tiebreaker
+from dqlite_node.embedded_member import SharedMember
+from dqlite_node.process.option_conflicts import read_options
+from tests.support.hosts import read, write
+from tests.support.leaders import STEADY
+
+SECRET = "5f" * 32
+INTERVAL = 10.0
+
+
+@pytest.fixture
+def three(hosts, eventually):
+    """Two servers, and a tiebreaker with the number 2."""
+    three = hosts(3, secret=SECRET, **STEADY)
+    third = three.make(2, tiebreaker=True)
+    third.start()
+    three.start([0, 1])
+    third.ready()
+    eventually(lambda: three.roles() == [Role.VOTER] * 3, 60)
+    return three
+
+
+@pytest.mark.slow
+def test_commits_that_only_the_tiebreaker_has_reach_the_next_leader(three, eventually):
+    three.apps[1].close()
+    write(three.apps[0], "missed")
+    three.apps[0].close(0)
+
+    (returned,) = three.start([1])  # only the tiebreaker can win this election
+    eventually(lambda: three.leader(1) == 1, 60)
+    write(returned, "later")
+    assert read(returned) == ["later", "missed"]
+
+
+@pytest.mark.slow
+def test_a_weight_that_is_changed_at_run_time_counts(three, eventually, caplog):
+    third = three.apps[2]
+    with third.client() as client:
+        eventually(lambda: client.describe(third.address).weight == 1000, 60)
+        client.weight(third.address, 0)
+
+        def stays_the_leader():
+            with suppress(OperationalError):  # a handover may have been under way
+                client.transfer(third.id)
+            return f"tiebreaker {third.address} stays the leader" in caplog.text
+
+        eventually(stays_the_leader, 60)
+        write(third, "served")
+        assert three.leader() == 2
+
+        client.weight(three.addresses[0], 5)
+        client.weight(third.address, 5)
+        eventually(lambda: three.leader() == 1, 60)
+
+
+@pytest.mark.parametrize(
+    ("given", "weight"),
+    [
+        ({"tiebreaker": False}, 0),
+        ({"tiebreaker": True}, 1000),
+        ({"tiebreaker": True, "weight": None}, 1000),
+        ({"tiebreaker": True, "weight": 7}, 7),
+    ],
+)
+def test_only_a_tiebreaker_without_a_weight_gets_a_high_one(given, weight):
+    for member in (App("unused", **given).node, SharedMember("unused", **given)):
+        roles = read_options(member._wanted_options())["roles"]
+        # Earlier releases that share the directory refuse any other name here.
+        assert roles == {"voters": 3, "standbys": 3, "interval": 10, "weight": weight}
+
+
+def test_a_tiebreaker_that_could_never_hand_over_is_refused():
+    with pytest.raises(NodeError, match="leave weight out"):
+        App("unused", tiebreaker=True, weight=0)
+    with pytest.raises(NodeError, match="use App instead of Node"):
+        Node("127.0.0.1:9001", "unused", tiebreaker=True)
+
+
+class PlayedCluster:
+    """Three voters, led by the tiebreaker "3"; plays the cluster client and the clock, too."""
+
+    def __init__(self):
+        self.weights = {"1": 0, "2": 1, "3": 1000}  # None: the member is down
+        self.entries = dict.fromkeys(self.weights, 50)  # None: another program hosts it
+        self.profiles = {}
+        self.failing = set()
+        self.offers = []
+        self.now = 0.0
+        self._tiebreaker = tiebreaker.Tiebreaker(3, "3", INTERVAL)
+
+    def tick(self):
+        """Return the ids of the members that are offered leadership in one tick."""
+        self.offers = []
+        self._tiebreaker.tick(self)
+        return self.offers
+
+    def health(self, _timeout):
+        members = tuple(
+            MemberHealth(
+                int(address),
+                address,
+                Role.VOTER,
+                is_leader=address == "3",
+                reachable=weight is not None,
+                takes_part=weight is not None,
+                weight=weight,
+                follows="3",
+            )
+            for address, weight in self.weights.items()
+        )
+        return Health("3", members, 2, 3, 3, ())
+
+    def profile(self, address):
+        return self.profiles.get(address, Profile())
+
+    def inspect(self, address):
+        if self.entries[address] is None:
+            raise NotSupportedError("another program hosts it")
+        return SimpleNamespace(entries=self.entries[address])
+
+    def transfer(self, member_id):
+        self.offers.append(member_id)
+        if member_id in self.failing:
+            raise OperationalError("leadership transfer failed")
+
+    def leader(self):
+        return str(self.offers[-1])
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+
+@pytest.fixture
+def played(monkeypatch):
+    played = PlayedCluster()
+    monkeypatch.setattr(tiebreaker, "time", played)
+    return played
+
+
+def test_after_a_failure_it_waits_and_then_tries_the_other_voter(played):
+    played.failing = {1}
+    assert played.tick() == [1]
+    played.now = INTERVAL - 0.1
+    assert played.tick() == []
+    played.now = INTERVAL
+    assert played.tick() == [2]
+
+
+def test_it_leads_until_a_voter_has_caught_up(played):
+    played.weights["1"] = None
+    played.entries["2"] = 49
+    assert played.tick() == []
+    played.entries["2"] = 50
+    assert played.tick() == [2]
+
+
+@pytest.mark.parametrize("state", ["is_suspect", "is_withheld", "is_replacing", "refuses_clients"])
+def test_a_voter_whose_copy_is_in_doubt_is_passed_over(played, state):
+    played.profiles["1"] = Profile(**{state: True})
+    assert played.tick() == [2]
+
+
+def test_a_voter_of_another_program_can_take_over(played):
+    played.entries["1"] = None
+    assert played.tick() == [1]
+
+
+@pytest.mark.parametrize(("first", "warnings"), [(None, 0), (2000, 1)])
+def test_a_voter_of_the_same_weight_gets_no_offer(played, caplog, first, warnings):
+    played.weights |= {"1": first, "2": 1000}
+    assert played.tick() + played.tick() == []
+    assert caplog.text.count("tiebreaker 3 stays the leader") == warnings
