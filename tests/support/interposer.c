@@ -65,6 +65,11 @@ long syscall(long number, ...)
 		fputc('.', file);
 		fclose(file);
 	}
+	long long refusal = number == SYS_io_setup ? number_of("no aio") : 0;
+	if (refusal > 0) {
+		errno = (int)refusal;
+		return -1;
+	}
 	while (number == SYS_io_submit && number_of("hanging log") == getpid()) {
 		if ((*(struct iocb **)a[2])->aio_flags & IOCB_FLAG_RESFD) {
 			errno = EAGAIN;
