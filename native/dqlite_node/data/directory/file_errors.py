@@ -8,12 +8,45 @@ from pathlib import Path
 
 from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_names import BASE
-from dqlite_node.errors import NodeStartError
+from dqlite_node.errors import NodeError, NodeStartError
 
 SHORTAGE_HINT = (
     "the data may be intact: repair the disk or raise this machine's limits, and start again"
 )
 LIMITS_HINT = "the data may be intact: raise the limits of the process, and start again"
+_DIRECT_IO_HINT = "members need direct I/O: put the data directory on ext4, XFS or btrfs"
+_UNKNOWN_HINT = "the data may be intact: keep the directory, fix the cause, and start again"
+
+#: Words in libdqlite's messages which show that the system has refused a resource.
+_SHORTAGES = ("permission denied", "not writable", "space", "read-only")
+_LIMITS = ("memory", "open files", "file descriptors")
+#: Words which show that libdqlite has read a file, and found its content wrong.
+_DAMAGE = (
+    *("checksum mismatch", "format version", "in preamble", "is corrupted", "is malformed"),
+    *("file is empty", "file has only", "short read", "entries (expected"),
+    *("unexpected closed segment", "past last snapshot", "behind last snapshot"),
+    *("version is set to zero", "both at version", " has size "),
+)
+
+
+def start_hint(error: NodeError, directory: str) -> str:
+    """Say what to do after a failed start. Only proven damage justifies giving up any data."""
+    message = error.message.replace(directory, "").lower()
+
+    def mentions(*phrases: str) -> bool:
+        return any(phrase in message for phrase in phrases)
+
+    if mentions("i/o error", "input/output error"):
+        return unreadable_hint(directory)
+    if mentions(" is damaged: "):
+        return error.hint or damage_hint(directory)
+    if mentions(*_LIMITS):
+        return LIMITS_HINT
+    if mentions(*_SHORTAGES):
+        return SHORTAGE_HINT
+    if mentions("unsupported file system"):
+        return _DIRECT_IO_HINT
+    return error.hint or (damage_hint(directory) if mentions(*_DAMAGE) else _UNKNOWN_HINT)
 
 
 def unreadable_hint(directory: Path | str) -> str:

@@ -13,6 +13,7 @@ import pytest
 from dqlite_dbapi import Client, Error, connect
 from dqlite_node import Node, NodeError, NodeStartError
 from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.file_errors import start_hint
 from dqlite_node.data.log.segments import closed_segments, open_segments
 from dqlite_node.data.log.snapshots import Snapshot
 from dqlite_node.data.offline.recovery import Recovery
@@ -140,6 +141,22 @@ def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, direc
     assert "pages 25 to " in capsys.readouterr().out
     with Node(killed[0], directory, **OPTIONS), closing(connect(killed[0], "app")) as connection:
         assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == [("t",)]
+
+
+@pytest.mark.parametrize(
+    ("message", "advice"),
+    [
+        ("raft_init(): io: probe Direct I/O: unsupported file system: 858458f6", "direct I/O"),
+        ("raft_start(): io: eventfd: function not implemented", "may be intact"),
+        ("raft_start(): io: load open segment open-1: open: stale file handle", "may be intact"),
+        ("raft_start(): io: load open segment open-1: data checksum mismatch", "--drop-damaged"),
+        ("base/0 (database memory) is damaged: their sizes do not match", "--drop-damaged"),
+    ],
+)
+def test_only_proven_damage_gets_the_hint_for_damage(tmp_path, message, advice):
+    hint = start_hint(NodeError(message), str(tmp_path))
+    assert advice in hint
+    assert ("joins as a new one" in hint) == (advice == "--drop-damaged")
 
 
 def test_a_lost_checkpoint_record(directory, rows):
