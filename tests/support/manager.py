@@ -23,7 +23,8 @@ class Manager:
         # Not an abstract one, which a service with a network of its own could not reach.
         self._inbox.bind(f"{self.data_dir}.notify")
         self._inbox.settimeout(60)
-        self._log = (directory / f"log{number}").open("w+")
+        self.log_path = directory / f"log{number}"
+        self._log = self.log_path.open("w+")
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, address: str, *arguments: str) -> None:

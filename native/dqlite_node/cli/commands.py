@@ -24,6 +24,7 @@ from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
 from dqlite_node.channel import SERVING
 from dqlite_node.cli.flags import member_flags
+from dqlite_node.cli.journal import JournalFormatter, with_priority
 from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.errors import ArchiveError, NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
@@ -153,9 +154,10 @@ def run(log_level: str, **options: Any) -> None:
     On SIGTERM or SIGINT the member hands over its leadership and role, and stops. On SIGHUP it
     reloads its certificate and its secret, unless it runs in a terminal: there SIGHUP stops it.
     """
-    logging.basicConfig(
-        stream=sys.stderr, level=log_level.upper(), format="%(levelname)s %(name)s: %(message)s"
-    )
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(JournalFormatter("%(levelname)s %(name)s: %(message)s"))
+    logging.basicConfig(level=log_level.upper(), handlers=[handler])
+
     explicit = {name: value for name, value in options.items() if value is not None}
     files = {name[4:]: explicit.pop(name) for name in tuple(explicit) if name.startswith("tls_")}
     if files and not (files.get("ca") and files.get("cert")):
@@ -193,7 +195,8 @@ def serve(options: dict[str, Any]) -> int:
 
 
 def _say(text: str, *, err: bool = False) -> None:
-    click.echo(printable(text, keep="\n"), err=err)
+    text = printable(text, keep="\n")
+    click.echo(with_priority(text, logging.ERROR) if err else text, err=err)
 
 
 def watch(app: App, signals: queue.SimpleQueue[int]) -> int:

@@ -95,6 +95,21 @@ def test_a_service_logs_to_standard_error_and_outlives_sighup(managers, addresse
     assert service.process.stdout.read() == b""
 
 
+@pytest.mark.parametrize("is_journal", [True, False])
+def test_only_the_journal_gets_priorities(managers, addresses, monkeypatch, is_journal):
+    (service,) = managers(1)
+    stream = os.stat(service.log_path if is_journal else os.devnull)
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    service.start(addresses[0], "--log-level", "info")
+    service.hear()
+    assert service.stop() == 0
+    service.start(addresses[0], "--voters", "2")
+    assert service.process.wait(60) == 1
+
+    first_words = {line.partition(" ")[0] for line in service.log().splitlines()}
+    assert first_words >= ({"<6>INFO", "<3>Error:"} if is_journal else {"INFO", "Error:"})
+
+
 def test_a_member_ends_with_its_terminal(managers, addresses):
     """Else nobody would see that it still has its address."""
     (service,) = managers(1)
