@@ -35,6 +35,19 @@ def environment(folder: Path) -> Path:
     return folder / "bin" / "python"
 
 
+def check_uv(clone: Path, project: Path) -> None:
+    """Lock the clone, and use it from a new project as install.md shows."""
+    uv = ["sh", ".ci/uv.sh"]
+    here = Path.cwd()
+    run(*uv, "lock", "--dry-run", "--directory", clone, folder=here)
+
+    run(*uv, "init", "--bare", project, folder=here)
+    uv += ["--directory", str(project)]
+    installed = run(*uv, "add", f"{clone}[alembic,cli]", folder=here)
+    used = run(*uv, "run", "python", "-m", "dqlite_node", "demo", folder=here)
+    print(f"uv: installed in {installed:.0f} s, demo in {used:.0f} s", flush=True)
+
+
 def main(root: Path) -> None:
     """Install in `root`, a temporary folder."""
     # All of them link the libraries that this checkout has compiled, or the first of them has.
@@ -47,6 +60,12 @@ def main(root: Path) -> None:
     seconds = run(tools, "-m", "build", "--outdir", built, clone, folder=root)
     print(f"sdist, and a wheel from it: built in {seconds:.0f} s", flush=True)
     (wheel,), (archive,) = built.glob("*.whl"), built.glob("*.tar.gz")
+
+    # `make demo` and `make test` must work where pip may install only wheels.
+    only_wheels = ["--dry-run", "--only-binary", ":all:", f"{wheel}[demo,test-core]"]
+    run(tools, "-m", "pip", "install", *only_wheels, folder=root)
+    check_uv(clone, root / "project")
+
     for name, source in {
         "wheel": [wheel],
         "git URL": [f"git+file://{repository}"],

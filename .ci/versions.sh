@@ -15,15 +15,12 @@ esac
 
 python=$(sh .ci/python.sh "$version")
 # pip cannot choose the lowest versions.
-uv=${VENV:-.venv}/bin/uv
-[ -x "$uv" ] || "${VENV:-.venv}/bin/python" -m pip install --quiet --disable-pip-version-check uv
-# Trust the certificates and use the index that pip would.
-export SSL_CERT_FILE="${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}"
-index=${PIP_INDEX_URL:-$("${VENV:-.venv}/bin/python" -m pip config get global.index-url 2>/dev/null || :)}
-[ -z "$index" ] || export UV_DEFAULT_INDEX="${UV_DEFAULT_INDEX:-$index}"
+uv() { sh .ci/uv.sh "$@"; }
+requirement() { sed -n "s/^ *\"\($1>=.*\)\",\$/\1/p" pyproject.toml; }
 
-"$uv" venv --quiet --clear --seed --python "$python" "$venv"
-DQLITE_NATIVE=off "$uv" pip install --quiet --python "$venv" --resolution "$resolution" \
-    --editable '.[test-core]' "$(sed -n 's/^ *"\(Django>=.*\)",$/\1/p' pyproject.toml)"
+uv venv --quiet --clear --seed --python "$python" "$venv"
+export DQLITE_NATIVE=off
+uv pip install --quiet --python "$venv" --resolution "$resolution" \
+    --editable '.[test-core]' "$(requirement Django)" "$(requirement dbapi-compliance)"
 "$venv/bin/python" --version
-"$uv" pip freeze --quiet --python "$venv" | grep -i -E '^(alembic|django|sqlalchemy)=='
+uv pip freeze --quiet --python "$venv" | grep -i -E '^(alembic|django|sqlalchemy)=='

@@ -38,8 +38,6 @@ if ! cmp -s pyproject.toml "$folder/pyproject.toml"; then
     "$linux" -m tests.windows.host "$folder" -m ensurepip >/dev/null
     "$linux" -m tests.windows.host "$folder" -m pip --isolated install --quiet --disable-pip-version-check \
         --no-index --find-links "Z:$folder/wheels" --editable "$own" $for_tests
-    # dbapi-compliance is one module, and has no wheel.
-    cp "$("$linux" -c 'import dbapi20; print(dbapi20.__file__)')" "$folder/Lib/site-packages"
     cp pyproject.toml "$folder/pyproject.toml"
 fi
 exec "$linux" -m tests.windows.host "$folder" -m pytest -p tests.windows.plugin -p no:cacheprovider "$@"

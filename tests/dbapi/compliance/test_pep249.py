@@ -153,6 +153,7 @@ def _case(suite, connect):
     return Case
 
 
+@pytest.mark.programs
 def test_the_published_suite(connect):
     case = _case(need("dbapi20", "dbapi-compliance"), connect)
     outcome = unittest.TestResult()
