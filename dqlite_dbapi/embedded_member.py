@@ -270,6 +270,11 @@ def _new_member(options: Options) -> _Member:
         shared = import_module("dqlite_node.embedded_member")
         member: _Member = shared.SharedMember(options.dir, options.address, **arguments)
     except ImportError as error:
+        if getattr(sys, "frozen", False):
+            raise NotSupportedError(
+                "option dir needs a member, and a frozen program (PyInstaller) cannot host one",
+                hint="run `python -m dqlite_node run`, and connect to its address",
+            ) from error
         raise NotSupportedError(
             f"option dir needs the package dqlite_node, which cannot be imported: {error}",
             hint=f"install dqlite-python again, or {_REMOTE_HINT}",

@@ -27,6 +27,7 @@ from tests.support.privileges import has_privileges
 STDERR = pytest.StashKey[int]()  # not captured
 
 ports.use_for_members()
+os.environ.pop("DQLITE_TEST_URL", None)  # these tests are about the members of this checkout
 
 # How long an example takes depends on the machine's load, so it must not fail a test.
 # Each run tries the same examples; `--hypothesis-profile random` looks for new ones.

@@ -13,12 +13,14 @@ from dqlite_dbapi.cli.help_text import examples
 from dqlite_node import __version__, engine_version
 from dqlite_node.cli import commands
 from dqlite_node.cli.certificates import certs
+from dqlite_node.control.spawning import NEEDS_LINUX
 from dqlite_node.legacy_api import show_features
 
 
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
-        click.echo(f"dqlite-python {__version__}, libdqlite {engine_version()}")
+        libdqlite = engine_version() if sys.platform == "linux" else "none"
+        click.echo(f"dqlite-python {__version__}, libdqlite {libdqlite}")
         context.exit()
 
 
@@ -41,6 +43,8 @@ def cli() -> None:
 
     To query, inspect or back up a running cluster, use `dqlite-py`.
     """
+    if sys.platform != "linux" and click.get_current_context().invoked_subcommand != "certs":
+        raise click.ClickException(NEEDS_LINUX)
 
 
 @cli.command(context_settings={"help_option_names": ["-h", "--help"]})

@@ -165,7 +165,11 @@ class LocalCluster:
         """
         deadline = time.monotonic() + timeout
         with Client(self.addresses, **self.client_options) as client:
-            while not self._agree(health := client.health()):
+            while True:
+                # On a busy machine, logins take longer than the default of one second.
+                health = client.health(max(deadline - time.monotonic(), 1.0))
+                if self._agree(health):
+                    return
                 if time.monotonic() > deadline:
                     raise ClusterError(
                         f"the members do not agree on leader and voters after {timeout} s",

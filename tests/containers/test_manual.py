@@ -9,6 +9,7 @@ import pytest
 
 from dqlite_dbapi import AuthenticationError, connect
 from tests.containers.project import PATIENCE, ROOT
+from tests.support.platforms import APPLICATION_TESTS
 from tests.support.pools import wait_until
 from tests.support.reader import blocks
 
@@ -29,7 +30,7 @@ def quoted(page, beginning):
 
 
 def test_the_first_query_without_linux(project):
-    """The README's examples, with only the client installed."""
+    """The README's examples and an application's tests, with only the client installed."""
     (install,), (start,) = scripts(INSTALL, "DQLITE_NATIVE=off"), scripts(INSTALL)
     project.run(f"python -m venv .venv && . .venv/bin/activate\n{install}")
     assert not list(project.folder.glob(".venv/**/dqlite_*/*.so"))
@@ -40,6 +41,9 @@ def test_the_first_query_without_linux(project):
         for block in blocks(ROOT / "README.md")
         if not block.test
     )
+    (project.folder / "playground" / "test_it.py").write_text(APPLICATION_TESTS)
+    tests = f"pip install pytest && touch pytest.ini && DQLITE_TEST_URL={url} python -m pytest"
+    assert "4 passed, 1 skipped" in project.run(tests)
     project.run(f"cd ..\n{quoted(INSTALL, 'docker compose')}\n{start}")
     project.run(f"dqlite-py cluster ready {url}")
     with closing(connect(url)) as db:

@@ -109,6 +109,13 @@ def test_a_missing_package_is_named(data_dir, monkeypatch):
         dqlite_dbapi.connect(url_in(data_dir))
 
 
+def test_a_frozen_program_is_told_to_use_a_service(data_dir, monkeypatch):
+    monkeypatch.setitem(sys.modules, "dqlite_node.embedded_member", None)
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(NotSupportedError, match=r"frozen program.*dqlite_node run"):
+        dqlite_dbapi.connect(url_in(data_dir))
+
+
 @pytest.mark.slow
 def test_only_who_may_create_a_database_makes_a_directory(data_dir, tmp_path):
     with pytest.raises(OperationalError, match="data does not exist"):

@@ -107,3 +107,21 @@ def test_a_dead_member_cannot_be_killed_again():
             cluster.kill(0)
         cluster.restart(0)
         assert cluster.leader_index() == 0
+
+
+def test_a_cluster_starts_where_a_login_takes_seconds(monkeypatch):
+    health = Client.health
+
+    def slow_health(client, timeout=1.0):
+        return health(client, max(timeout - 2, 1e-6))
+
+    monkeypatch.setattr(Client, "health", slow_health)
+    with LocalCluster(1, secret="hush" * 8) as cluster:
+        assert cluster.leader_index() == 0
+
+
+def test_other_systems_get_no_crash(monkeypatch):
+    cluster = LocalCluster(1)
+    monkeypatch.setattr(sys, "platform", "darwin")
+    with pytest.raises(NodeStartError, match=r"only on Linux.*docker compose"):
+        cluster.start()

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
+
+from dqlite_dbapi import Client, connect
+from dqlite_node import LocalCluster
+from tests.support.platforms import APPLICATION_TESTS, CLIENT_ONLY, MACOS, imitate
 
 pytestmark = pytest.mark.programs
 
@@ -72,11 +78,12 @@ def test_ports(dqlite_session_cluster):
 
 @pytest.fixture
 def outside(tmp_path):
-    """Run pytest in a folder of its own, with warnings as errors."""
+    """Run pytest in a folder of its own, with warnings as errors; `text` is the tests' file."""
     (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\n")
 
     def run(text, *words):
-        (tmp_path / "test_it.py").write_text(text)
+        if text is not None:
+            (tmp_path / "test_it.py").write_text(text)
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *words]
         return subprocess.run(
             command, cwd=tmp_path, capture_output=True, text=True, timeout=100, check=False
@@ -129,3 +136,70 @@ def test_members_with_a_secret(outside, tmp_path):
         "    dqlite_engine.connect().close()"
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture(scope="module")
+def external():
+    """A cluster with an application's database, and the users `operator` and `reader`."""
+    with LocalCluster(1, secret="hush" * 8) as cluster:
+        with closing(connect(cluster.addresses, "test_shop", **cluster.client_options)) as db:
+            db.executescript("CREATE TABLE t (a)")
+        with Client(cluster.addresses, timeout=60, **cluster.client_options) as client:
+            for role in ("operator", "reader"):
+                client.add_user(role, "hush/" * 4, role=role)
+            yield client
+
+
+def url_for(user, external):
+    return f"dqlite://{user}:{'hush%2F' * 4}@{external.leader()}/test_shop"
+
+
+def test_runs_share_a_cluster_and_leave_it_as_it_was(outside, external, tmp_path, monkeypatch):
+    before = external.databases()
+    imitate(MACOS, tmp_path, monkeypatch)
+    monkeypatch.setenv("DQLITE_TEST_URL", url_for("operator", external))
+    (tmp_path / "test_it.py").write_text(APPLICATION_TESTS)
+
+    with ThreadPoolExecutor() as pool:
+        runs = pool.map(lambda n: outside(None, "-rs", "--randomly-seed=1", "-n", n), ["0", "2"])
+
+    for done in runs:
+        assert "4 passed, 1 skipped in" in done.stdout, done.stdout + done.stderr
+        assert "need members of their own" in done.stdout
+    assert external.databases() == before
+
+
+def test_overrides_and_own_members_work_beside_a_test_url(outside, external, tmp_path, monkeypatch):
+    options = "timezone=utc&strict_migrations=false"
+    monkeypatch.setenv("DQLITE_TEST_URL", f"sqlite+{url_for('operator', external)}?{options}")
+    (tmp_path / "conftest.py").write_text(
+        OPTIONS.format({"n": 1})
+        + "@pytest.fixture\ndef dqlite_url(dqlite_url): return f'{dqlite_url}&timeout=77'"
+    )
+    done = outside(
+        f"{APPLICATION_TESTS}\n"
+        "def test_options(dqlite_url):\n"
+        f"    assert dqlite_url.startswith('dqlite://{external.leader()}/')\n"
+        "    assert 'timezone=utc' in dqlite_url and 'timeout=77' in dqlite_url"
+    )
+    assert "6 passed in" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("problem", ["with a host", "operator"])
+def test_an_unusable_test_url_is_refused_before_the_test(outside, external, monkeypatch, problem):
+    url = url_for("reader", external) if problem == "operator" else "dqlite:///shop"
+    monkeypatch.setenv("DQLITE_TEST_URL", url)
+    printed = outside("def test_it(dqlite_url): pass").stdout
+    assert "at DQLITE_TEST_URL: " in printed
+    assert problem in printed
+    assert "hush" not in printed
+    assert "passed" not in printed
+
+
+@pytest.mark.parametrize("system", [MACOS, CLIENT_ONLY], ids=["macOS", "client only"])
+def test_without_members_the_error_gives_the_commands(outside, tmp_path, monkeypatch, system):
+    imitate(system, tmp_path, monkeypatch)
+    done = outside("def test_it(dqlite_url): pass")
+    assert done.returncode == 1
+    assert "docker compose up --build --wait" in done.stdout
+    assert "export DQLITE_TEST_URL=dqlite://127.0.0.1:9001" in done.stdout

@@ -7,6 +7,7 @@ import sys
 from types import ModuleType
 
 import dqlite_node
+from dqlite_node import pytest_plugin
 from tests.windows.remote import Remote
 
 
@@ -26,6 +27,7 @@ def _listener(backlog: int = 128) -> socket.socket:
 
 
 dqlite_node.LocalCluster = Remote(0)
+pytest_plugin._why_no_members = lambda: None
 _replace("dqlite_node.local_cluster", LocalCluster=Remote(0), reserve_port=_reserve_port)
 _replace(
     "tests.support.ports",

@@ -13,6 +13,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli.exit_status import FAILED
 from dqlite_dbapi.drop_in.link_files import find_database, read_link, write_link
+from tests.support.platforms import APPLICATION_TESTS
 
 pytestmark = pytest.mark.windows
 
@@ -113,3 +114,12 @@ def test_a_url_with_a_directory_needs_linux(tmp_path):
     with pytest.raises(dqlite_dbapi.NotSupportedError, match="only on Linux"):
         dqlite_dbapi.connect(f"dqlite:///app?dir={tmp_path.as_posix()}/data")
     assert not (tmp_path / "data").exists()
+
+
+def test_the_fixtures_need_a_test_url(url, tmp_path, monkeypatch):
+    (tmp_path / "test_it.py").write_text(APPLICATION_TESTS)
+    monkeypatch.chdir(tmp_path)
+    assert "$env:DQLITE_TEST_URL" in run(sys.executable, "-m", "pytest", status=1)
+
+    monkeypatch.setenv("DQLITE_TEST_URL", url)
+    assert "4 passed, 1 skipped" in run(sys.executable, "-m", "pytest")
