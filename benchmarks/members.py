@@ -24,9 +24,10 @@ SEGMENT_SIZE = 8 << 20  #: bytes
 MAX_WARM_UP = 6.0  #: seconds
 TIMEOUT = 300.0  #: seconds to wait for checkpoints
 
-#: Rewrites 256 kB of a table of 8 MB. Like pages of real rows, they compress to about a third.
+#: Rewrites 128 kB of a table of 8 MB. Like pages of real rows, they compress to about a third.
+#: After larger writes, members would not fill their next segments with zeros.
 _FILLER = (
-    "REPLACE INTO written VALUES (abs(random() % 32), hex(randomblob(80e3)) || hex(zeroblob(48e3)))"
+    "REPLACE INTO written VALUES (abs(random() % 64), hex(randomblob(40e3)) || hex(zeroblob(24e3)))"
 )
 
 
