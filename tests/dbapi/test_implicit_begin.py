@@ -11,7 +11,9 @@ import pytest
 
 import dqlite_dbapi
 import dqlite_dbapi.aio
-from dqlite_dbapi import Busy, BusySnapshot, IntegrityError, OperationalError
+from dqlite_dbapi import Busy, BusySnapshot, IntegrityError, Interrupted, OperationalError
+from dqlite_dbapi.errors import STATEMENT_ENDED
+from tests.support.pools import wait_until
 
 SCHEMA = """
 CREATE TABLE t (a UNIQUE); CREATE INDEX i ON t (a); CREATE VIEW v AS SELECT 1;
@@ -261,6 +263,44 @@ def test_a_first_write_that_cannot_be_sent_begins_a_transaction(connection, othe
     assert rows(connection) == []
     connection.commit()
     assert rows(connection) == [1]
+
+
+def test_a_first_write_that_is_cancelled_while_it_waits_leaves_no_transaction(connect, other):
+    connection = connect(busy_timeout=60, timeout=60)
+    other.execute("BEGIN IMMEDIATE")
+    with ThreadPoolExecutor(1) as threads:
+        call = threads.submit(connection.execute, "INSERT INTO t VALUES (1)")
+        wait_until(lambda: connection.executor.session.runs_statement)
+        connection.cancel()
+        assert isinstance(call.exception(), Interrupted)
+    assert not connection.in_transaction
+
+
+@pytest.mark.parametrize("times", [1, 100])
+@pytest.mark.parametrize("verb", [b"BEGIN", b"ROLLBACK"])
+def test_a_cancel_that_hits_the_check_for_a_rollback_loses_no_later_write(
+    connect, other, monkeypatch, verb, times
+):
+    connection = connect(autocommit=True)
+    connection.execute("BEGIN")
+    session = connection.executor.session
+    call = type(session).call
+    cancels = [Interrupted("the statement was cancelled", code=STATEMENT_ENDED)] * times
+
+    def cancelled(self, message, *others):
+        if self is session and message[16:].startswith(verb) and cancels:
+            raise cancels.pop()
+        return call(self, message, *others)
+
+    monkeypatch.setattr(type(session), "call", cancelled)
+    with pytest.raises(IntegrityError):
+        connection.execute("INSERT OR ROLLBACK INTO t VALUES (1), (1)")
+    assert not connection.executor.transaction.is_open
+    assert session.is_connected == (times == 1)
+
+    connection.rollback()
+    connection.execute("INSERT INTO t VALUES (2)")
+    assert rows(other) == [2]
 
 
 def test_a_released_savepoint_that_has_only_read(connection, other):
