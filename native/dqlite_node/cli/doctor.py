@@ -36,6 +36,7 @@ _PACKAGES = (
     "rich",
     "litecli",
     "cryptography",
+    "isal",
     "scramp",
 )
 _MIB = 1 << 20
