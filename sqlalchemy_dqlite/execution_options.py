@@ -139,12 +139,27 @@ class KeepTokens(_Option):
         dialect.transaction_settings(dbapi_conn).keep_tokens = _KEEP_TOKENS
 
 
+class OrderedKeys(_Option):
+    """`dqlite_ordered_keys` is refused: ignoring it could make a running balance wrong."""
+
+    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+        """Raise `ArgumentError`."""
+        raise ArgumentError(
+            "dqlite_ordered_keys is not an execution option; give ordered_keys in the URL or in"
+            " connect_args, and use an engine for each setting"
+        )
+
+    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+        """Do nothing, since it was never set."""
+
+
 CHARACTERISTICS: dict[str, ConnectionCharacteristic] = {
     "isolation_level": ChosenIsolationLevel(),
     "dqlite_begin": BeginMode(),
     "dqlite_read_only": ReadOnly(),
     "dqlite_exactly_once": ExactlyOnce(),
     "dqlite_keep_tokens": KeepTokens(),
+    "dqlite_ordered_keys": OrderedKeys(),
 }
 
 

@@ -82,6 +82,24 @@ def test_a_shared_row_orders_keys_even_if_the_other_does_not_wait(writers, begin
     assert_side_by_side(writers, NEW)
 
 
+@pytest.mark.parametrize(
+    ("lock", "end"),
+    [
+        (["BEGIN IMMEDIATE", "SELECT n FROM counter"], ["COMMIT"]),
+        (["BEGIN IMMEDIATE", "SELECT n FROM counter WHERE rowid = 1"], ["COMMIT"]),
+        ([COUNT], []),
+    ],
+    ids=["for update", "for update by key", "autocommit"],
+)
+def test_a_shared_row_protects_a_balance_however_the_other_locks_it(writers, lock, end):
+    writers.plain.execute(ADD, 100)
+    a = unordered(writers)
+    a.execute(f"{COUNT}; {PAY}", 10)
+    for sql in (*lock, PAY.replace("?", "20"), *end):
+        writers.plain.query(sql)
+    assert code_of(a, "COMMIT") == CONFLICT
+
+
 def test_an_upsert_that_creates_the_shared_row_orders_keys(writers):
     writers.plain.execute("CREATE TABLE account (name UNIQUE, n)")
     upsert = "INSERT INTO account VALUES ('a', 1) ON CONFLICT DO UPDATE SET n = n + 1"

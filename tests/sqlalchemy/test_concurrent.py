@@ -249,3 +249,11 @@ def test_without_ordered_keys_a_later_request_may_finish_first(make_engine, othe
             quick.execute(sa.text(ADD))
         waiting.execute(sa.text(ADD))
     assert numbers(other) == [2, 7, 7]
+
+
+def test_ordered_keys_is_refused_as_an_execution_option(make_engine):
+    with (
+        make_engine(CONCURRENT).connect() as connection,
+        pytest.raises(sa.exc.ArgumentError, match="give ordered_keys in the URL"),
+    ):
+        connection.execution_options(dqlite_ordered_keys=True)

@@ -104,6 +104,7 @@ void merge_footprint(struct footprint *into, const struct footprint *from)
 	add_time(into, from->first_time);
 	add_time(into, from->last_time);
 	into->names_rowid |= from->names_rowid;
+	into->reads_for_update |= from->reads_for_update;
 	into->is_incomplete |= from->is_incomplete;
 	into->has_unknown_changes |= from->has_unknown_changes;
 }
@@ -144,7 +145,8 @@ bool may_share_row(const struct footprint *committed, const struct footprint *op
 	for (const struct table_use *use = open->tables; use < open->tables + open->table_count; use++) {
 		const struct table_use *other = find_table(committed, use->table);
 		bool lacks_rows = other != NULL && other->has_changes && (use->has_more_rows || other->has_more_rows);
-		if (use->has_changes && (lacks_rows || committed->has_unknown_changes || open->has_unknown_changes)) {
+		bool may_lock = committed->reads_for_update && (committed->is_incomplete || (other != NULL && other->highest_read != NO_KEY));
+		if (use->has_changes && (lacks_rows || may_lock || committed->has_unknown_changes || open->has_unknown_changes)) {
 			return true;
 		}
 	}

@@ -30,6 +30,7 @@ struct footprint {
 	size_t lock_count, room;
 	sqlite3_int64 first_time, last_time; /* that its statements have asked for; 0 if none has */
 	bool names_rowid;                    /* so hidden keys count, too */
+	bool reads_for_update;               /* it has run BEGIN IMMEDIATE, which is how FOR UPDATE locks rows */
 	bool is_incomplete;                  /* it may have read and changed anything */
 	bool has_unknown_changes;            /* so it is incomplete; one that only lacks some reads has none */
 };
@@ -63,7 +64,7 @@ bool has_chosen_keys(const struct footprint *f);
 
 /* A lock that both have, else 0. */
 uint64_t common_lock(const struct footprint *a, const struct footprint *b, enum lock_kind kind);
-/* Whether `committed` has changed a row that `open` has changed, or a footprint cannot rule that out. */
+/* Whether `committed` has changed or locked a row that `open` has changed, or a footprint cannot rule that out. */
 bool may_share_row(const struct footprint *committed, const struct footprint *open);
 /* Whether they change the same row, or one reads a table into which the other inserts. */
 bool are_dependent(const struct footprint *a, const struct footprint *b);

@@ -259,6 +259,7 @@ void end_footprint(struct connection *c)
 	clear_footprint(&o->predecessors);
 	o->has_turn = o->is_dependent = o->is_slow = false;
 	o->is_unordered = false;
+	o->has_shared_row = false;
 	o->requests = 0;
 	o->is_followed = false;
 	c->replay->request.has_released = true;
@@ -311,8 +312,11 @@ void note_overtaking(struct connection *c)
 		if (is_contended) {
 			merge_footprint(&o->predecessors, committed);
 		}
-		/* A row that it has changed still orders its keys and times, as PostgreSQL's lock would: not every writer waits for that row. */
-		if (o->is_unordered && !may_share_row(committed, &o->held)) {
+		/* A row that it has changed still orders its keys and times, as PostgreSQL's lock would: not every writer waits for that row.
+		 * One in autocommit inserts with a later commit.
+		 */
+		o->has_shared_row |= o->is_unordered && may_share_row(committed, &o->held);
+		if (o->is_unordered && !o->has_shared_row) {
 			continue;
 		}
 		if (has_later_key(committed, &o->held)) {

@@ -51,6 +51,7 @@ struct order {
 	bool has_turn;
 	bool is_retried;          /* as in `struct transaction`, once it is listed */
 	bool is_unordered;        /* its client lets others overtake its keys and times */
+	bool has_shared_row;      /* with a commit that has not waited for it; then they may not */
 	bool is_dependent;        /* on a predecessor, or on others of its own kind */
 	atomic_bool is_slow;      /* a wait for it has lasted to its limit */
 	atomic_int requests;      /* that have run, from the first one that was given a key */
