@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from dqlite_dbapi import Client, Error, InterfaceError
+from dqlite_dbapi.options.declaration import PATH_OPTIONS
 from dqlite_dbapi.options.url import interpret, split_url
 from dqlite_dbapi.util.redaction import shown_url
 from dqlite_node.pytest_plugin import URL_VARIABLE, hide_credentials, unique_name, url_of
@@ -21,10 +22,14 @@ _UrlFactory = Callable[[str], str]  #: takes the name of a database
 
 
 @pytest.fixture(scope="session")
-def _dqlite_url_for(tmp_path_factory: pytest.TempPathFactory) -> _UrlFactory:
+def _dqlite_url_for(
+    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
+) -> _UrlFactory:
     """Check the cluster once, so that not every test waits for one that is down."""
     try:
         addresses, options = _parse_url(os.environ.get(URL_VARIABLE, ""))
+        for name in options.keys() & PATH_OPTIONS:  # tests may change the working directory
+            options[name] = pytestconfig.invocation_params.dir / os.path.expanduser(options[name])
         url_for = partial(url_of, addresses, **hide_credentials(options, tmp_path_factory))
         _drop(url_for, unique_name())  # a user who may not do this would leave databases behind
     except Error as error:
@@ -39,7 +44,7 @@ def dqlite_url(request: pytest.FixtureRequest, _dqlite_url_for: _UrlFactory) -> 
 
     If the test uses `dqlite_cluster`, the database is on those members.
     """
-    if "dqlite_cluster" in request.fixturenames:
+    if {"dqlite_cluster", "dqlite_session_cluster"}.intersection(request.fixturenames):
         yield request.getfixturevalue("dqlite_url")  # the fixture that this one overrides
     else:
         yield from _temporary_database(_dqlite_url_for)
@@ -72,6 +77,13 @@ def _parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
         )
 
     options = dict(target.options)
+    options.pop("create", None)  # it is about the URL's own database
+    if "tls_key_password" in options:
+        raise InterfaceError(
+            "pytest would print tls_key_password when a test fails",
+            hint="give the tests a key without a password",
+        )
+
     for name in ("timezone", "strict_migrations"):
         if (value := getattr(target, name)) is not None:
             options[name] = value

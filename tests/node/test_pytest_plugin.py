@@ -203,3 +203,40 @@ def test_without_members_the_error_gives_the_commands(outside, tmp_path, monkeyp
     assert done.returncode == 1
     assert "docker compose up --build --wait" in done.stdout
     assert "export DQLITE_TEST_URL=dqlite://127.0.0.1:9001" in done.stdout
+
+
+def test_a_test_url_that_is_set_too_late_skips_nothing(outside, tmp_path, monkeypatch):
+    imitate(CLIENT_ONLY, tmp_path, monkeypatch)
+    done = outside(
+        "import os\n"
+        "os.environ['DQLITE_TEST_URL'] = 'dqlite://127.0.0.1:1'\n"
+        "def test_it(dqlite_url): pass"
+    )
+    assert done.returncode == 1
+    assert "was set too late" in done.stdout
+
+
+def test_a_plugin_overrides_an_applications_url(outside, external, tmp_path, monkeypatch):
+    (tmp_path / "password").touch(0o600)
+    (tmp_path / "password").write_text("hush/" * 4)
+    url = f"dqlite://operator@{external.leader()}/shop?password_file=password&create=false"
+    monkeypatch.setenv("DQLITE_TEST_URL", url)
+    (tmp_path / "conftest.py").write_text("pytest_plugins = ['own']")
+    (tmp_path / "own.py").write_text(
+        "import pytest\n@pytest.fixture\n"
+        "def dqlite_url(dqlite_url): return f'{dqlite_url}&foreign_keys=true'"
+    )
+    done = outside(
+        "def test_it(monkeypatch, dqlite_engine):\n"
+        "    monkeypatch.chdir('/')\n"
+        "    with dqlite_engine.connect() as connection:\n"
+        "        assert connection.exec_driver_sql('PRAGMA foreign_keys').scalar() == 1"
+    )
+    assert "1 passed in" in done.stdout, done.stdout + done.stderr
+
+
+def test_the_password_of_a_key_is_refused_and_not_printed(outside, external, monkeypatch):
+    monkeypatch.setenv("DQLITE_TEST_URL", f"dqlite://{external.leader()}?tls_key_password=hush")
+    printed = outside("def test_it(dqlite_url): assert False").stdout
+    assert "would print tls_key_password" in printed
+    assert "hush" not in printed
