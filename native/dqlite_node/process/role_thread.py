@@ -76,6 +76,8 @@ class RoleThread:
             if settings.tiebreaker:
                 self._tiebreaker = Tiebreaker(member_id, settings.address, roles.interval)
 
+        if self._tiebreaker:
+            self._tiebreaker.note_leader(self._manager.members)
         # The handover comes first, since adjusting the roles waits for members that are down.
         if self._tiebreaker and self._manager.is_settled and libdqlite.leads():
             self._client = self._members.listed_client(CALL_TIMEOUT)

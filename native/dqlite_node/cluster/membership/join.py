@@ -98,8 +98,13 @@ def waiting_weight(settings: Settings) -> int:
     listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
     digest = hashlib.sha256(listed.encode()).digest()
     states = {None: JoinState.AUTO, False: JoinState.JOIN, True: JoinState.BOOTSTRAP}
-    state = states[settings.bootstrap]
+    state = JoinState.JOIN if _defers_to_others(settings) else states[settings.bootstrap]
     return state << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
+
+
+def _defers_to_others(settings: Settings) -> bool:
+    """Whether it bootstraps only if nobody else may: its handover would end the first migration."""
+    return settings.tiebreaker and settings.bootstrap is None
 
 
 def may_bootstrap(settings: Settings, peers: MemberList) -> bool:
@@ -161,7 +166,7 @@ def _probe(peers: MemberList, address: str) -> list[NodeInfo] | int | Error:
 def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -> bool:
     """Whether this member's address is the smallest of those that may bootstrap the cluster."""
     own = waiting_weight(settings)
-    candidates = [] if settings.bootstrap is False else [settings.address]
+    candidates = [] if own >> WEIGHT_BITS == JoinState.JOIN else [settings.address]
     missing = []
     for address, answer in zip(settings.others, answers, strict=True):
         if isinstance(answer, Error):
@@ -181,6 +186,9 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             )
         elif answer >> WEIGHT_BITS == JoinState.AUTO:
             candidates.append(address)
+    if not candidates and _defers_to_others(settings):
+        candidates = [settings.address, *settings.others]
+
     if missing:
         problem = f"waiting for the other members of the new cluster: {'; '.join(missing)}"
         if not settings.is_listed:

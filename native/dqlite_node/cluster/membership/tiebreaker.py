@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from dqlite_dbapi import Client, Error, Health, NotSupportedError, Role
+from dqlite_dbapi import Client, Error, Health, NodeInfo, NotSupportedError, Role
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.membership.handover import HEALTH_TIMEOUT, TICK, try_transfer
@@ -27,6 +27,13 @@ class Tiebreaker:
         self._next_attempt = 0.0
         self._failures: dict[int, int] = {}  # by the successor's id, since the last success
         self._has_warned = False
+        self._previous_leader = 0
+
+    def note_leader(self, members: list[NodeInfo]) -> None:
+        """Remember which other member has led last."""
+        for member in members:
+            if member.is_leader and member.id != self._id:
+                self._previous_leader = member.id
 
     def tick(self, client: Client) -> None:
         """Offer leadership to one voter, if one is ready; raises the client's errors."""
@@ -53,6 +60,8 @@ class Tiebreaker:
 
         lighter = [each for each in FailureDetector(0).states(health) if each.weight < own.weight]
         candidates = roles.possible_leaders(lighter, self._id)
+        # An operator may just have taken leadership away from the previous leader.
+        candidates.sort(key=lambda each: each == self._previous_leader)
         # A voter that keeps failing must not stand in the way of the others.
         candidates.sort(key=lambda each: self._failures.get(each, 0))
         for candidate in candidates:

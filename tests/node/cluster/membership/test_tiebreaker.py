@@ -7,11 +7,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from dqlite_dbapi import Health, MemberHealth, NotSupportedError, OperationalError, Profile, Role
+from dqlite_dbapi import (
+    Health,
+    MemberHealth,
+    NodeInfo,
+    NotSupportedError,
+    OperationalError,
+    Profile,
+    Role,
+)
 from dqlite_node import App, Node, NodeError
-from dqlite_node.cluster.membership import tiebreaker
+from dqlite_node.cluster.membership import join, tiebreaker
 from dqlite_node.embedded_member import SharedMember
+from dqlite_node.errors import ClusterJoinError
 from dqlite_node.process.option_conflicts import read_options
+from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.leaders import STEADY
 
@@ -41,6 +51,30 @@ def test_commits_that_only_the_tiebreaker_has_reach_the_next_leader(three, event
     eventually(lambda: three.leader(1) == 1, 60)
     write(returned, "later")
     assert read(returned) == ["later", "missed"]
+
+
+@pytest.mark.parametrize(
+    ("tiebreakers", "first"), [("", "a"), ("a", "b"), ("ab", "c"), ("abc", "a")]
+)
+def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first):
+    shared = {
+        "data_dir": "data",
+        "bind_address": None,
+        "cluster": ["a:9001", "b:9001", "c:9001"],
+        "roles": {},
+    }
+    members = [
+        Settings.from_json({**shared, "address": address, "tiebreaker": address[0] in tiebreakers})
+        for address in shared["cluster"]
+    ]
+
+    bootstrapping = []
+    for member in members:
+        answers = [join.waiting_weight(other) for other in members if other is not member]
+        with suppress(ClusterJoinError):
+            assert join._is_first(member, answers)
+            bootstrapping.append(member.address[0])
+    assert bootstrapping == [first]
 
 
 @pytest.mark.slow
@@ -184,3 +218,11 @@ def test_a_voter_of_the_same_weight_gets_no_offer(played, caplog, first, warning
     played.weights |= {"1": first, "2": 1000}
     assert played.tick() + played.tick() == []
     assert caplog.text.count("tiebreaker 3 stays the leader") == warnings
+
+
+@pytest.mark.parametrize(("other_weight", "offer"), [(0, 2), (None, 1)])
+def test_leadership_goes_back_to_the_previous_leader_only_if_it_must(played, other_weight, offer):
+    played.weights["2"] = other_weight
+    for leader in (1, 3):
+        played._tiebreaker.note_leader([NodeInfo(leader, str(leader), Role.VOTER, True)])
+    assert played.tick() == [offer]
