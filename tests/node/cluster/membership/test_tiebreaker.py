@@ -59,7 +59,7 @@ def test_commits_that_only_the_tiebreaker_has_reach_the_next_leader(three, event
 def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first):
     shared = {
         "data_dir": "data",
-        "bind_address": None,
+        "bind_address": "127.0.0.1:9001",
         "cluster": ["a:9001", "b:9001", "c:9001"],
         "roles": {},
     }
