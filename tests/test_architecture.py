@@ -337,9 +337,16 @@ def functions(tree: ast.AST) -> Iterator[Function]:
 
 
 def test_functions_are_short() -> None:
-    report([file.at(node, f"{node.name} has {length} lines, more than {FUNCTION_LINES}")
-            for file in sources(LIMITED) for node in functions(file.tree)
-            if (length := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES])  # fmt: skip
+    """Blank lines do not count, so that paragraphs cost nothing."""
+    breaches = []
+    for file in sources(LIMITED):
+        lines = file.text.split("\n")
+        for node in functions(file.tree):
+            length = sum(bool(line.strip()) for line in lines[node.lineno - 1 : node.end_lineno])
+            if length > FUNCTION_LINES:
+                message = f"{node.name} has {length} lines, more than {FUNCTION_LINES}"
+                breaches.append(file.at(node, message))
+    report(breaches)
 
 
 def private_accesses(tree: ast.AST) -> list[ast.Attribute]:
