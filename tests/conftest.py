@@ -11,6 +11,7 @@ import sys
 import threading
 import uuid
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -188,3 +189,11 @@ def data_dir(tmp_path: Path) -> Iterator[Path]:
 def database() -> str:
     """A database name that no other test uses."""
     return f"test_{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+def addresses() -> Iterator[list[str]]:
+    """Three free addresses, reserved for members that the test starts itself."""
+    with ExitStack() as stack:
+        held = [stack.enter_context(ports.reserve_port()) for _ in range(3)]
+        yield [f"127.0.0.1:{each.getsockname()[1]}" for each in held]

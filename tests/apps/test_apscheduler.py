@@ -9,7 +9,7 @@ import pytest
 
 from tests.apps.programs import jobs
 from tests.support.components import need
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.programs
 

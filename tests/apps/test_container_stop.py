@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.deployments import PATIENCE, Deployment
 from tests.support.namespaces import OWN_PROCESSES, main_process
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.programs, pytest.mark.hosting, pytest.mark.timeout(300)]
 

@@ -14,7 +14,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_node.pytest_plugin import url_of
 from tests.support.components import need
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.programs]
 

@@ -17,7 +17,7 @@ import pytest
 
 from tests.support.deployments import PATIENCE, PROGRAMS, Deployment
 from tests.support.hosts import is_process
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.release,

@@ -18,8 +18,8 @@ from dqlite_node import LocalCluster, Node
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads import WORKLOADS, Target
 from tests.faults.matrix.workloads.clients import PATIENCE, Assuming, Client, Resending
-from tests.support.pools import wait_until
 from tests.support.swallow import SwallowingProxy
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.release
 

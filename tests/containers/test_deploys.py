@@ -13,7 +13,7 @@ from itertools import cycle, islice
 import pytest
 
 from tests.containers.project import PATIENCE
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1200)
 

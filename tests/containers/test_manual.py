@@ -10,8 +10,8 @@ import pytest
 from dqlite_dbapi import AuthenticationError, connect
 from tests.containers.project import PATIENCE, ROOT
 from tests.support.platforms import APPLICATION_TESTS
-from tests.support.pools import wait_until
 from tests.support.reader import blocks
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1200)  # the first test compiles the image
 

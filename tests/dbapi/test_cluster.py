@@ -21,8 +21,8 @@ from dqlite_node.local_cluster import reserve_port
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import failure, message, server, text
 from tests.support.leaders import no_handover_wait
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,7 +23,7 @@ from dqlite_dbapi.snapshot import dump, snapshot
 from dqlite_node import LocalCluster
 from tests.dbapi.test_cluster import new_client  # noqa: F401 - a fixture
 from tests.support.plain import plain
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -33,8 +33,7 @@ from dqlite_dbapi.snapshot import dump
 from dqlite_node import App, NodeStartError
 from dqlite_node.embedded_member import SharedMember
 from tests.support.directories import member_pid, url_in
-from tests.support.pools import wait_until
-from tests.support.ports import reserve_port
+from tests.support.waiting import wait_until
 
 
 def add(connection, *values):
@@ -286,13 +285,6 @@ def test_a_second_process_loads_little_beside_a_running_member(data_dir):
 
 
 # -- addresses
-
-
-@pytest.fixture
-def addresses():
-    with ExitStack() as stack:
-        held = [stack.enter_context(reserve_port()) for _ in range(3)]
-        yield [f"127.0.0.1:{each.getsockname()[1]}" for each in held]
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import CommitUnknown, ConnectionLost, Error, NoLeader
 from tests.support.leaders import transfer_at_once
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.windows]
 

@@ -28,7 +28,7 @@ from dqlite_dbapi import (
 from tests.support.allocations import allocates_less_than
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, about, failure, message, text
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import Busy, BusySnapshot, IntegrityError, Interrupted, OperationalError
 from dqlite_dbapi.errors import STATEMENT_ENDED
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 SCHEMA = """
 CREATE TABLE t (a UNIQUE); CREATE INDEX i ON t (a); CREATE VIEW v AS SELECT 1;

@@ -41,8 +41,8 @@ from dqlite_dbapi.tls import login_context
 from dqlite_node import LocalCluster
 from tests.support.certificates import Certificates
 from tests.support.fakeserver import FakeServer
-from tests.support.pools import wait_until
 from tests.support.tlsproxy import Authority
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

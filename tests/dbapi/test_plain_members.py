@@ -20,14 +20,14 @@ FILL = (
 
 
 @pytest.fixture(params=["ours", "plain"], scope="module")
-def addresses(request):
+def members(request):
     with LocalCluster(1, launcher=plain() if request.param == "plain" else ()) as cluster:
         yield cluster.addresses
 
 
-def test_a_large_transaction_keeps_what_it_did_not_roll_back(addresses, database):
+def test_a_large_transaction_keeps_what_it_did_not_roll_back(members, database):
     """15 MB stay; then 15 MB are rolled back to a savepoint, or by a statement that fails."""
-    with closing(connect(addresses, database)) as connection:
+    with closing(connect(members, database)) as connection:
         connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, b UNIQUE)")
         connection.commit()
         connection.execute(FILL, (5000,))
@@ -56,8 +56,8 @@ def test_a_plain_member_takes_over_what_ours_has_committed(database):
         assert connection.server.address == cluster.addresses[1]
 
 
-def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(addresses, database):
-    with closing(connect(addresses, database, autocommit=True)) as connection:
+def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(members, database):
+    with closing(connect(members, database, autocommit=True)) as connection:
         connection.create_function("log", 1, math.log)
         connection.executescript("CREATE TABLE log_entry (a); INSERT INTO log_entry VALUES (1)")
         for sql in (
@@ -66,16 +66,16 @@ def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(addresse
         ):
             with pytest.raises(NotSupportedError, match="function 'log'"):
                 connection.executescript(sql)
-    with closing(connect(addresses, database, autocommit=True)) as connection:
+    with closing(connect(members, database, autocommit=True)) as connection:
         connection.execute("CREATE VIEW v AS SELECT log(100)")
         connection.create_function("log", 1, math.log)
         with pytest.raises(NotSupportedError, match="function 'log'"):
             connection.execute("SELECT * FROM v")
 
 
-def test_a_table_or_a_text_with_the_name_of_such_a_function(addresses, database):
+def test_a_table_or_a_text_with_the_name_of_such_a_function(members, database):
     for _ in range(2):  # the second connection finds them in the schema
-        with closing(connect(addresses, database, autocommit=True)) as connection:
+        with closing(connect(members, database, autocommit=True)) as connection:
             connection.create_function("log", 1, math.log)
             connection.executescript(
                 "CREATE TABLE IF NOT EXISTS log (a PRIMARY KEY REFERENCES log (a)); -- log(1)\n"

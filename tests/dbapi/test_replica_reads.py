@@ -11,7 +11,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Error, Interrupted, NoLeader, ProgrammingError
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

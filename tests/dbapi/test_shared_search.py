@@ -24,7 +24,7 @@ from dqlite_dbapi.protocol.leader import connect_queue, search
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
 from tests.support.logins import NEW
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

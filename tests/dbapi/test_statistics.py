@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 import dqlite_dbapi
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 from tests.support.statistics import ORDERS, PLAN, QUERY, add_rows, index_of
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(

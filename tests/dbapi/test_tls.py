@@ -18,8 +18,8 @@ import dqlite_dbapi
 from dqlite_dbapi import NoLeader
 from tests.support.fakeserver import FakeServer, hang_up
 from tests.support.flows import ScriptedCluster, refusals
-from tests.support.pools import wait_until
 from tests.support.tlsproxy import Authority, TLSProxy
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.versions, pytest.mark.windows]
 

@@ -13,8 +13,8 @@ from dqlite_dbapi.protocol.write_locks import WriteLock
 from dqlite_dbapi.sql import without_values
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from sqlalchemy import create_engine, text
 from dqlite_node.quickstart.errors import QuickstartError
 from dqlite_node.quickstart.zonetable import read_zone_table
 from tests.support.deployments import PATIENCE
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -12,8 +12,8 @@ import pytest
 from dqlite_dbapi import Error, connect
 from tests.support.leaders import change_leader
 from tests.support.locks import claims
-from tests.support.pools import wait_until
 from tests.support.reader import blocks
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_option
 from dqlite_node import LocalCluster, Node
 from tests.support.hosts import Hosts
 from tests.support.leaders import wait_until_level
-from tests.support.pools import wait_until
 from tests.support.reader import CLUSTER, Reader, blocks
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs, pytest.mark.timeout(300)]
 

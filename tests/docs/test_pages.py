@@ -14,8 +14,8 @@ from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
-from tests.support.pools import wait_until
 from tests.support.reader import CLUSTER, Block, Reader, blocks
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ import pytest
 from dqlite_dbapi import Client, Role
 from tests.support.components import need
 from tests.support.deployments import PATIENCE, Deployment
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.programs
 

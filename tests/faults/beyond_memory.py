@@ -28,7 +28,7 @@ from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.process.memory_budget import MAX_OVERHEAD
 from tests.support.crashes import crashes
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 MB = 10**6
 ROW, BATCH = 1000, 4000  #: bytes of a row's value; rows in a transaction

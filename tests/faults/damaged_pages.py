@@ -21,7 +21,7 @@ from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.checkpoint.page_check import StoredDatabase
 from tests.faults.replicas import replicas_agree
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 ROWS, ROW = 200, 20_000
 PATIENCE = 120

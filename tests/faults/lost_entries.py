@@ -25,8 +25,8 @@ from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.sets import check_elements
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
 from tests.faults.replicas import replicas_agree
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 DATABASE = "lost"
 PATIENCE = 60.0  #: seconds for anything that has to happen

@@ -19,7 +19,7 @@ import pytest
 
 from dqlite_dbapi import AuthenticationError, Client, connect
 from tests.support.deployments import PATIENCE, Deployment
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosting, pytest.mark.release]
 

@@ -23,7 +23,7 @@ from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.disks import Disks
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 BULK = 20_000
 ROUNDS = int(os.environ.get("ROUNDS", "1"))

@@ -15,7 +15,7 @@ from dqlite_dbapi import Role
 from dqlite_node.local_cluster import reserve_port
 from tests.support.hosts import Hosts, read, write
 from tests.support.plain import go_environment
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -24,7 +24,7 @@ from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.process.memory_budget import MAX_OVERHEAD
 from tests.faults.replicas import replicas_agree
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 SIZE = int(os.environ.get("DQLITE_LARGE_MB", "400")) * MIB

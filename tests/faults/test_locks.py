@@ -16,8 +16,8 @@ import dqlite_dbapi
 from dqlite_node import LocalCluster
 from dqlite_node.data.log.segments import closed_segments
 from tests.support.locks import claims
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 ROUNDS = int(os.environ.get("ROUNDS", "60"))
 #: Counts without any protection but the lock: each read is outside of the transaction that writes.

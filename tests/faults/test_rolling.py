@@ -23,7 +23,7 @@ from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.faults.watch import names_itself_leader
 from tests.support.plain import beside_plain, plain
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 ROUNDS = int(os.environ.get("ROUNDS", "2"))
 SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))

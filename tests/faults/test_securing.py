@@ -12,7 +12,7 @@ from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.support.hosts import Hosts
 from tests.support.logins import NEW, OLD, replace_secrets
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 NOTICED = 2.0  #: seconds that the manual says to wait between two steps
 

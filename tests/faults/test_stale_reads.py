@@ -28,8 +28,8 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import Node
 from tests.faults.matrix.links import Links
 from tests.support.netns import Network
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

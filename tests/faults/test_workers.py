@@ -25,7 +25,7 @@ from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.deployments import PATIENCE, Deployment
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.hosting
 

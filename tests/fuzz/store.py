@@ -26,8 +26,8 @@ from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from tests.faults.replicas import different_files, replicas_agree
 from tests.faults.small import SMALL
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 DATABASES = ("one", "two")
 PATIENCE = 120.0  #: seconds for an answer

@@ -12,8 +12,8 @@ import pytest
 from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 

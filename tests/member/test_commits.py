@@ -27,8 +27,8 @@ from tests.faults.lost_entries import PATIENCE, depose
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.plain import plain
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 CHANCE = 0.3  #: seconds that a member gets to give an answer which it must not give
 

@@ -13,9 +13,9 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.large_sql import SELECTS, TABLES, each
 from tests.support.leaders import PATIENT, transfer_at_once
-from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 from tests.support.raw import FOREVER, RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support import raft
 from tests.support.leaders import PATIENT
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.errors import MEMBER_CRASHED
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ from dqlite_node import LocalCluster
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster
 from dqlite_node.data.log.segments import closed_segments, open_segments
 from dqlite_node.local_cluster import reserve_port
-from tests.support.pools import wait_until
 from tests.support.raft import APPEND_ENTRIES, connect_as, message, words
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

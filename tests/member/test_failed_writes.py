@@ -11,8 +11,8 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

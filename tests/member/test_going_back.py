@@ -19,7 +19,7 @@ from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader
 from tests.support.leaders import PATIENT
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ from dqlite_dbapi.wire.requests import encode, encode_transfer, with_begin
 from dqlite_node import LocalCluster
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.parking import ADD, BUSY, ENDED, Writers, code_of
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

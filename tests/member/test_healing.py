@@ -20,7 +20,7 @@ from tests.faults.replicas import replicas_agree
 from tests.support.hosts import Hosts
 from tests.support.leaders import PATIENT
 from tests.support.plain import beside_plain
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from dqlite_dbapi import Role
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support import raft
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

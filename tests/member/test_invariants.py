@@ -9,8 +9,8 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -25,8 +25,8 @@ from dqlite_node.local_cluster import reserve_port
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT
 from tests.support.logs import write_segment
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

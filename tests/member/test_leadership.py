@@ -17,7 +17,7 @@ from dqlite_dbapi import Client, Error, connect, run_transaction
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from tests.support.disks import fail, repair
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 WRITERS = 8
 ROUNDS = int(os.environ.get("ROUNDS", "3"))

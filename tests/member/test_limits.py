@@ -17,9 +17,9 @@ from dqlite_dbapi.wire.responses import decode_failure
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, transfer_at_once
-from tests.support.pools import wait_until
 from tests.support.processes import wait_until_idle
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ from dqlite_dbapi import CommitUnknown, ConnectionLost, LockLost
 from dqlite_node import Node
 from tests.faults.matrix.links import Links
 from tests.support.netns import Network
-from tests.support.pools import wait_until
 from tests.support.rotation import Rotation
 from tests.support.twins import LoopThread
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from dqlite_node.data.directory.contents import MIB
 from dqlite_node.data.log.compaction_lease import log_lease
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.settings import Settings
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import LockOperation, Request
 from dqlite_dbapi.wire.requests import frame
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.raw import FOREVER, RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

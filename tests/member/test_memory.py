@@ -13,9 +13,9 @@ from dqlite_dbapi import ConnectionLost, DataError, OperationalError, connect
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_node import LocalCluster
 from tests.support.large_sql import SELECTS
-from tests.support.pools import wait_until
 from tests.support.processes import IS_SANITIZED, peak_memory
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.release
 

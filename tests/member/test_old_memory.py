@@ -26,9 +26,9 @@ from tests.support.compiler import CC
 from tests.support.logins import OLD
 from tests.support.logs import BARRIER
 from tests.support.padding import Reader
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 from tests.support.raft import APPEND_ENTRIES, CONNECT, connect_as, message, words
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

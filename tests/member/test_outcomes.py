@@ -8,7 +8,6 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode, frame
 from tests.support.parking import ADD, BEGIN, COUNT
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 from tests.support.receipts import (
     APPLIED,
@@ -21,6 +20,7 @@ from tests.support.receipts import (
     Outcome,
     numbered,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.sanitizer
 

@@ -14,8 +14,8 @@ from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.leaders import PATIENT
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.release
 

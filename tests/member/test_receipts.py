@@ -21,10 +21,10 @@ from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT
 from tests.support.logs import write_segment
 from tests.support.plain import beside_plain, plain_with_short_log
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 from tests.support.raw import RawClient, Refused
 from tests.support.receipts import APPLIED, NOT_APPLIED, PENDING, UNKNOWN, Enrolled
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

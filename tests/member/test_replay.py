@@ -9,8 +9,8 @@ import pytest
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import LockOperation, Request
 from tests.support.parking import ADD, BEGIN, BUSY, CONFLICT, COUNT, ENDED, code_of
-from tests.support.pools import wait_until
 from tests.support.raw import Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.sanitizer
 

@@ -11,8 +11,8 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster
 from tests.support.leaders import transfer_at_once
 from tests.support.parking import ADD, BEGIN, COUNT, Writers
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.parking import ADD, BEGIN, CONFLICT, COUNT, code_of, rows_of
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.sanitizer
 

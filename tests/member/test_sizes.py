@@ -16,8 +16,8 @@ from dqlite_node.local_cluster import HOST, reserve_port
 from tests.support.disks import Disks
 from tests.support.leaders import PATIENT
 from tests.support.plain import plain
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

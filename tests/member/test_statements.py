@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 #: Some 300 kB when it is compiled.

@@ -15,7 +15,7 @@ import pytest
 
 from dqlite_dbapi import Error, connect, run_transaction
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.release
 

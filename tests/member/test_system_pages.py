@@ -12,8 +12,8 @@ import pytest
 
 from dqlite_node import LocalCluster
 from tests.support.large_pages import preload_for_pages
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import pytest
 from dqlite_dbapi import OperationalError, connect
 from dqlite_node import LocalCluster, NodeStartError
 from tests.support.disks import tmpfs
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

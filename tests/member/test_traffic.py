@@ -17,10 +17,10 @@ from dqlite_node import Node
 from tests.member.test_crashes import ADD, FUNCTIONS
 from tests.node.gate.test_tunnels import ENDLESS
 from tests.support.logins import OLD, replace_secrets
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 from tests.support.recorder import Recorder
 from tests.support.tunnels import METHODS
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 MARK = "confidential"

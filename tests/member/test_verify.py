@@ -16,8 +16,8 @@ from dqlite_dbapi.wire.log import PAGE, checksum
 from dqlite_node import LocalCluster
 from tests.support.leaders import PATIENT
 from tests.support.plain import beside_plain
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

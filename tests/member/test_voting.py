@@ -12,8 +12,8 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import Node
 from tests.support.leaders import STEADY, wait_for_tokens
 from tests.support.netns import Network
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.release
 

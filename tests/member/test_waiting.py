@@ -7,8 +7,8 @@ import time
 import pytest
 
 from dqlite_dbapi.wire.constants import Request
-from tests.support.pools import wait_until
 from tests.support.raw import Refused
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

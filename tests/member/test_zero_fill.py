@@ -12,7 +12,7 @@ from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from dqlite_node.data.log.segments import open_segments
 from tests.support.disks import is_written
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.root
 

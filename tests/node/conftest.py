@@ -11,7 +11,7 @@ from dqlite_node.local_cluster import reserve_port
 from tests.support.hosts import Hosts
 from tests.support.machines import Machines
 from tests.support.manager import Manager
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -67,12 +67,3 @@ def managers(tmp_path):
     yield make
     for manager in made:
         manager.close()
-
-
-@pytest.fixture
-def addresses():
-    """Three addresses that are reserved for this test."""
-    held = [reserve_port() for _ in range(3)]
-    yield [f"127.0.0.1:{each.getsockname()[1]}" for each in held]
-    for reservation in held:
-        reservation.close()

@@ -9,7 +9,7 @@ import pytest
 
 from dqlite_node import NodeError, periodic
 from dqlite_node.periodic import PeriodicTask
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -20,8 +20,8 @@ import yaml
 from dqlite_dbapi import AuthenticationError, connect
 from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
-from tests.support.pools import wait_until
 from tests.support.reader import blocks
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -20,9 +20,9 @@ from tests.node.archive.test_archive import PATIENT_STOP
 from tests.releases.builds import ARCHIVES, DIRECTORIES, PARTS, PROGRAMS, SUBFOLDER, USERS, run
 from tests.releases.marks import each_release
 from tests.support.directories import content_of, url_in
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 from tests.support.receipts import Enrolled
+from tests.support.waiting import wait_until
 
 FIRST = """
 CREATE TABLE thing (id INTEGER PRIMARY KEY AUTOINCREMENT, value);

@@ -13,8 +13,8 @@ from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from tests.releases.builds import run
 from tests.releases.marks import BUILD_TIMEOUT
-from tests.support.pools import wait_until
 from tests.support.status_site import served, until
+from tests.support.waiting import wait_until
 
 pytestmark = BUILD_TIMEOUT
 

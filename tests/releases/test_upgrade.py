@@ -11,14 +11,7 @@ import pytest
 import dqlite_dbapi
 from tests.releases.builds import DIRECTORIES, PROGRAMS, USERS, run
 from tests.releases.marks import each_release
-from tests.support.pools import wait_until
-from tests.support.ports import reserve_port
-
-
-@pytest.fixture
-def addresses():
-    with reserve_port() as a, reserve_port() as b, reserve_port() as c:
-        yield [f"127.0.0.1:{each.getsockname()[1]}" for each in (a, b, c)]
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import sessionmaker
 
 from tests.support.parking import Writers
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 REQUESTS = 6
 SCHEMA = (

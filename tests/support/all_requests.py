@@ -18,11 +18,11 @@ from dqlite_node.archive.reader import Archive
 from tests.support.everything import SCHEMA, VALUES
 from tests.support.leaders import PATIENT
 from tests.support.parking import BEGIN
-from tests.support.pools import wait_until
 from tests.support.raft import words
 from tests.support.raw import FOREVER, RawClient, Refused
 from tests.support.receipts import APPLIED, Enrolled
 from tests.support.tunnels import TLSPeer
+from tests.support.waiting import wait_until
 
 DATABASE = "app"
 TIMEOUT = 300  #: seconds for any step; members may run under valgrind

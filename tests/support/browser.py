@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 NAMES = ("chromium-headless-shell", "chromium")
 _FLAGS = (

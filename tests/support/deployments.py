@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi.util.data_directory import member_folder
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
+from tests.support.waiting import wait_until
 
 SHOP = Path(__file__).resolve().parents[1] / "apps" / "shop"
 PROGRAMS = Path(sys.executable).parent

@@ -14,7 +14,7 @@ from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import read_cluster
 from tests.support.leaders import wait_until_level
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
 RIGHT, WRONG = b"pay 1000", b"pay 9000"

@@ -11,7 +11,7 @@ from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.wire.requests import encode_transfer
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 #: Options for members whose leader has to stay: they elect another after 4.5 to 9 s of silence.
 PATIENT: dict[str, Any] = {"network_latency_ms": 300}

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dqlite_dbapi import Busy, Connection, connect
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 
 def claims(observer: Any) -> list[dict[str, Any]]:

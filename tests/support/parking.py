@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from dqlite_dbapi.wire.constants import Request
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
+from tests.support.waiting import wait_until
 
 BEGIN = "BEGIN /*concurrent*/ DEFERRED"
 RETRIED = "/*retried*/"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 #: Under `make sanitize`, most of a member's memory is the sanitizer's.
 IS_SANITIZED = "san.so" in os.environ.get("LD_PRELOAD", "")

@@ -19,8 +19,8 @@ from typing import NamedTuple
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
+from tests.support.waiting import wait_until
 
 if sys.version_info >= (3, 11):
     import tomllib

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from dqlite_dbapi import Client
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 
 def wait_until_running(connection: Any) -> None:

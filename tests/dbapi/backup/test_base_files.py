@@ -13,7 +13,7 @@ from dqlite_node import LocalCluster
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
 from tests.support.launchers import with_constants
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

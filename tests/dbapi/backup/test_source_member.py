@@ -29,7 +29,7 @@ from tests.support.forgery import (
 )
 from tests.support.launchers import running_first, with_constants
 from tests.support.leaders import wait_for_tokens, wait_until_level
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

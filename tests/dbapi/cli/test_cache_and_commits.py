@@ -14,8 +14,8 @@ from dqlite_dbapi.cli.status_server import page
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_dbapi.protocol.health import Probe, Survey
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.status_site import ask, served
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

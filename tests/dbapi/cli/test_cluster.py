@@ -15,7 +15,7 @@ from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY, UNKNOWN, StatusDisp
 from dqlite_node import Node
 from dqlite_node.local_cluster import reserve_port
 from tests.support.netns import Network
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

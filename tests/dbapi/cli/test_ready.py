@@ -11,17 +11,10 @@ import pytest
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
 from dqlite_node import App, LocalCluster
-from dqlite_node.local_cluster import reserve_port
 
 pytestmark = pytest.mark.slow
 
 SECRET = "the-secret-of-these-three-members"
-
-
-@pytest.fixture
-def addresses():
-    with ExitStack() as stack:
-        yield ["{}:{}".format(*stack.enter_context(reserve_port()).getsockname()) for _ in range(3)]
 
 
 def test_it_waits_until_members_have_started_and_vote(run, addresses, tmp_path, monkeypatch):

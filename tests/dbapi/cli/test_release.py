@@ -16,7 +16,7 @@ from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.health import Probe, Survey
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 
 def column(lines):

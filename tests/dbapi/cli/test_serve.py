@@ -15,8 +15,8 @@ from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.status_server.httpd import HttpResponse, HttpServer
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.status_site import ask, served, until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 

@@ -11,7 +11,7 @@ from dqlite_dbapi.cli.status_server.client import MAX_AGE, StatusClient
 from dqlite_dbapi.network import dialing
 from dqlite_dbapi.options import parse
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 PATIENCE = 30.0

@@ -16,8 +16,8 @@ from litecli.packages.special.main import COMMANDS
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, ConnectionLost, connect
-from tests.support.pools import wait_until
 from tests.support.status_site import ask, served
+from tests.support.waiting import wait_until
 
 WRITE, SHOWN = "INSERT INTO t VALUES ('secret' <> 1)", "INSERT INTO t VALUES (? <> ?)"
 

@@ -18,7 +18,7 @@ from dqlite_node import LocalCluster
 from tests.support.leaders import STEADY, change_leader
 from tests.support.logins import OLD
 from tests.support.plain import plain
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 SCHEMA = "CREATE TABLE jobs (id INTEGER PRIMARY KEY AUTOINCREMENT, v); CREATE TABLE other (v)"
 ADD, COUNT = "INSERT INTO jobs (v) VALUES ('a')", "SELECT count(*) FROM jobs"

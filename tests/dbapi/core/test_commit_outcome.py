@@ -17,8 +17,8 @@ from dqlite_dbapi import Client, CommitUnknown, ConnectionLost, Interrupted, Loc
 from dqlite_dbapi.core import commit_outcome
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 INSERT = "INSERT INTO t (a) VALUES (?)"
 #: What the proxy loses. Only with "answer" has the member applied the write.

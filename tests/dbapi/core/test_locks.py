@@ -29,7 +29,7 @@ from dqlite_node import LocalCluster
 from tests.support.leaders import transfer_at_once
 from tests.support.locks import claims, wait_for_waiters
 from tests.support.plain import plain
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from dqlite_dbapi import (
     Timeout,
 )
 from dqlite_node import LocalCluster
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 ROWS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n)"
 ENDLESS = f"{ROWS} SELECT max(i) FROM n"

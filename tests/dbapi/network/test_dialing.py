@@ -18,8 +18,9 @@ from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.protocol import health
 from dqlite_node import App
-from tests.support.pools import sockets, wait_until
+from tests.support.pools import sockets
 from tests.support.ports import reserve_port
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from dqlite_dbapi.protocol.effects import Open, Race, Sleep, Watch
 from dqlite_dbapi.wire.constants import LARGE_REQUEST
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

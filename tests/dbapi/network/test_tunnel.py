@@ -24,8 +24,8 @@ from dqlite_dbapi.wire.constants import Response
 from dqlite_dbapi.wire.rows import decode_answer
 from tests.support.fakeserver import FakeServer, secured
 from tests.support.flows import ScriptedCluster, message, text
-from tests.support.pools import wait_until
 from tests.support.twins import Watchless
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.versions
 

@@ -14,8 +14,9 @@ import pytest
 from dqlite_dbapi import CommitUnknown, Error, InterfaceError
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.pool import ConnectionPool
-from tests.support.pools import sockets, wait_until
+from tests.support.pools import sockets
 from tests.support.programs import run_program
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

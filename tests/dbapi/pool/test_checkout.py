@@ -14,7 +14,8 @@ from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.errors import PoolTimeout
 from dqlite_dbapi.pool import ConnectionPool
 from dqlite_dbapi.retry import run_transaction
-from tests.support.pools import count_rows, wait_until
+from tests.support.pools import count_rows
+from tests.support.waiting import wait_until
 
 
 def test_a_block_commits(pool):

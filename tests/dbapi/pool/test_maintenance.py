@@ -13,7 +13,8 @@ from dqlite_dbapi import Error, InterfaceError
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.errors import PoolClosed, PoolTimeout
 from dqlite_dbapi.pool import ConnectionPool
-from tests.support.pools import sockets, wait_until
+from tests.support.pools import sockets
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

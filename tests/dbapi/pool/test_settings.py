@@ -9,7 +9,8 @@ import pytest
 
 from dqlite_dbapi import Connection, ConnectionPool, InterfaceError, PoolTimeout, TooManyRequests
 from dqlite_dbapi.aio import AsyncConnection
-from tests.support.pools import count_rows, wait_until
+from tests.support.pools import count_rows
+from tests.support.waiting import wait_until
 
 
 def test_kwargs_are_options_of_the_connections(single, database):

@@ -13,7 +13,7 @@ from tests.faults.life.restores import command
 from tests.faults.life.site import OPEN, Setup, Site
 from tests.faults.matrix.rig import PATIENCE
 from tests.faults.small import SMALL_PARTS
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 #: Without other members, nothing can mend or hide damage.
 SETUP = Setup(hosts=1, security=OPEN)

@@ -12,7 +12,7 @@ from tests.faults.life.application import NAMES
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.restores import command
 from tests.faults.matrix.rig import PATIENCE, Host
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 
 class Disaster(SiteFault):

@@ -14,7 +14,7 @@ from tests.faults.life.model import Content, Moment, read, read_file
 from tests.faults.life.restores import FORKED, Source
 from tests.faults.life.site import OPEN, Site
 from tests.faults.matrix.rig import PATIENCE, Host
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 EXACT, REFUSED, WARNED, WRONG = "restored exactly", "refused", "warned", "wrong"
 BY_COMMAND = 0.04  #: the share of the restores that run `dqlite-py`

@@ -19,7 +19,7 @@ from tests.faults.life.application import LEDGER, patiently
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.model import read
 from tests.faults.matrix.rig import PATIENCE, Host
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 _OPEN_ACCOUNT = "CREATE TABLE IF NOT EXISTS account AS SELECT 0 AS balance"
 _PAGES_BEFORE = "SELECT rootpage - 1 FROM sqlite_master WHERE name = 'account'"

@@ -21,7 +21,7 @@ from tests.faults.life.faults import SiteFault
 from tests.faults.life.restores import FORKED, Source, command
 from tests.faults.life.site import DAY, MERGING
 from tests.faults.matrix.rig import PATIENCE, Host, Rig, running_rig
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 SECOND_PORT = 9002
 

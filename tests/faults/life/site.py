@@ -22,7 +22,7 @@ from tests.faults.life.stores import ObjectStore, Volume
 from tests.faults.matrix.rig import CERTIFICATES, OPEN, PATIENCE, SECRET, Host, Rig, running_rig
 from tests.faults.small import MIB, SMALL_MEMORY, SMALL_PARTS
 from tests.support.launchers import with_constants
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 DAY = 86400.0
 DISK = 384 * MIB

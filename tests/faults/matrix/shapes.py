@@ -14,7 +14,7 @@ from dqlite_dbapi import Error, Role
 from tests.faults.matrix.rig import PATIENCE, Host, NotWell, Rig
 from tests.faults.matrix.workloads import Workload
 from tests.faults.matrix.workloads.base import patiently
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 _KILLS = ("kill in commit", "kill on slow disk", "kill random")
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.compiler import CC
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 _HEAD = struct.Struct("=4Q")  #: kind, offset or size, bytes of the path, bytes of the data
 _CLONE_NEWNS, _PR_SET_PDEATHSIG = 0x20000, 1

@@ -32,7 +32,7 @@ from tests.faults.small import SMALL
 from tests.support.disks import is_written
 from tests.support.interposer import Interposer
 from tests.support.leaders import change_leader
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 LARGE = 900_000  #: bytes of padding; a segment of the log has room for nine of them
 DONE = "the command has succeeded"

@@ -17,7 +17,7 @@ from typing import Any
 from dqlite_dbapi import Client, Connection, Error, connect
 from dqlite_node import Node, NodeError
 from tests.faults.outages.recording import run
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 DATABASES = ("one", "two")
 PATIENCE = 60.0  #: seconds for anything that has to happen

@@ -13,7 +13,7 @@ from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
 from tests.support.forgery import OPTIONS, RIGHT, WRONG, execute, fill, forge, restored_payment
 from tests.support.launchers import running_first
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -27,7 +27,7 @@ from tests.node.archive.made_up import FIRST_STAMP, Pages, check, restored, stor
 from tests.node.archive.test_damage import refusals, write
 from tests.support.allocations import allocates_less_than
 from tests.support.killed import Killed
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from tests.node.archive.test_archive import PATIENT_STOP, SOON, begin
 from tests.node.archive.test_merger import SLOW_BUCKET
 from tests.node.archive.test_owner import branch_of, sites  # noqa: F401
 from tests.support.launchers import with_constants
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from dqlite_node.data.log.reader import RemoteFiles
 from dqlite_node.data.log.segments import open_segments
 from dqlite_node.errors import FileDamaged
 from tests.support.leaders import wait_until_level
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

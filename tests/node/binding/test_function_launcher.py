@@ -23,8 +23,8 @@ from dqlite_dbapi.snapshot import load
 from dqlite_node import LocalCluster, NodeStartError
 from tests.support import sqlfunctions
 from tests.support.hosts import is_process
-from tests.support.pools import wait_until
 from tests.support.processes import answers_during
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ import pytest
 from dqlite_dbapi import Client
 from dqlite_node import LocalCluster, engine_version
 from tests.support.launchers import running_first
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,7 @@ import dqlite_dbapi
 import dqlite_node
 from dqlite_node import LocalCluster, NodeCrashed, NodeStartError
 from tests.support.hosts import is_process
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

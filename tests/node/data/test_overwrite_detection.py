@@ -21,8 +21,8 @@ from dqlite_node.data.directory.file_names import MANIFEST, STATE
 from dqlite_node.data.log.stale_segments import stale_closed_segments
 from dqlite_node.data.offline.recovery import Recovery
 from tests.support.directories import ENDINGS, member_pid, script_in, sql_in
-from tests.support.pools import wait_until
 from tests.support.reader import blocks
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from dqlite_dbapi import Error, aio, connect
 from dqlite_dbapi.network.sockets import Peer, connect_to_file
 from dqlite_node import App, channel
 from tests.support.namespaces import OWN_NETWORK, OWN_PROCESSES, main_process
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.hosting, pytest.mark.timeout(180)]
 

@@ -14,7 +14,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.csv_load.loader import import_csv
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from litecli.packages.special.main import COMMANDS
 from dqlite_dbapi import Client, parse_options
 from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.repl.session import ShellSession
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -17,14 +17,14 @@ TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY, v);"
 
 
 @pytest.fixture(params=["ours", "plain"], scope="module")
-def addresses(request):
+def members(request):
     with LocalCluster(1, launcher=plain() if request.param == "plain" else ()) as cluster:
         yield cluster.addresses
 
 
 @pytest.fixture
-def connection(addresses, database):
-    with closing(connect(addresses, database)) as connection:
+def connection(members, database):
+    with closing(connect(members, database)) as connection:
         yield connection
 
 

@@ -13,7 +13,7 @@ from dqlite_dbapi import Error, aio, connect, run_transaction
 from tests.faults.matrix.history import OK, Operation, figures
 from tests.faults.matrix.workloads.clients import Client, Function, Target
 from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 OVERWRITE = "INSERT OR REPLACE INTO bulk VALUES (?, randomblob(?))"

@@ -22,7 +22,7 @@ from dqlite_node.data.offline.recovery import Recovery
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.leaders import wait_until_level
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

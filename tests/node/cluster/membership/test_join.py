@@ -13,8 +13,8 @@ from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.launchers import running_first, with_constants
-from tests.support.pools import wait_until
 from tests.support.raw import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

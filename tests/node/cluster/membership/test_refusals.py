@@ -24,7 +24,7 @@ from tests.node.data.checkpoint.test_page_check import flip
 from tests.support.directories import sql_in, url_in
 from tests.support.forgery import PAYMENT, RIGHT, dumped_payment
 from tests.support.hosts import read, write
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

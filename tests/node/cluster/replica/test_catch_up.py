@@ -19,7 +19,7 @@ from tests.support.hosts import read, write
 from tests.support.killed import killed_at
 from tests.support.launchers import running_first, with_constants
 from tests.support.leaders import wait_until_level
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -30,7 +30,7 @@ from tests.support.forgery import (
 )
 from tests.support.hosts import Hosts
 from tests.support.launchers import running_first, with_constants
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

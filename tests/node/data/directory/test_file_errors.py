@@ -18,7 +18,7 @@ from dqlite_node.data.log.segments import closed_segments, open_segments
 from dqlite_node.data.log.snapshots import Snapshot
 from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

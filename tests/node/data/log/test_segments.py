@@ -28,7 +28,7 @@ from dqlite_node.data.log.repair import repair_log
 from dqlite_node.data.log.segments import closed_segments, intact, open_segments
 from tests.faults.replicas import content, replicas_agree
 from tests.support.leaders import wait_for_tokens
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,8 +23,8 @@ from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.killed import killed_at
 from tests.support.leaders import change_leader, wait_until_level
-from tests.support.pools import wait_until
 from tests.support.syncs import syncs
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
