@@ -208,7 +208,7 @@ def report(breaches: list[str]) -> None:
 # --- layers ---------------------------------------------------------------------------------------
 
 
-def test_the_page_has_its_tables() -> None:
+def test_architecture_page_lists_ten_layers_and_the_banned_imports() -> None:
     assert [int(layer.split()[0]) for layer, _, _ in _table("layer")] == list(range(1, 11))
     assert bans()
 
@@ -218,7 +218,7 @@ def test_every_module_has_a_layer() -> None:
             for name, path in modules().items() if part_of(name) is None])  # fmt: skip
 
 
-def test_the_tables_name_no_module_that_is_not_there() -> None:
+def test_architecture_page_names_only_existing_modules() -> None:
     listed = {part.name.removesuffix(".__init__") for part in parts()}
     listed |= {name for ban in bans() for name in (*ban.imported, *ban.places) if is_ours(name)}
     report([f"{PAGE.name}: no module {name}" for name in sorted(listed - modules().keys())])
@@ -266,18 +266,20 @@ def test_imports_follow_the_layers() -> None:
         ("dqlite_node.binding.libdqlite", "from dqlite_node._ffi import lib", True),
     ],
 )
-def test_the_scanner_tells_good_from_bad(importer: str, statement: str, is_fine: bool) -> None:
+def test_import_checker_accepts_allowed_imports_and_rejects_others(
+    importer: str, statement: str, is_fine: bool
+) -> None:
     assert part_of(importer) is not None
     found = next(imports(importer.rpartition(".")[0], ast.parse(statement)))
     assert (breach(importer, found) is None) is is_fine
 
 
-def test_no_layer_of_the_driver_may_import_the_members() -> None:
+def test_driver_layers_are_all_below_the_dqlite_node_layers() -> None:
     is_of_members = [is_within(part.name, "dqlite_node") for part in parts()]
     assert is_of_members == sorted(is_of_members)
 
 
-def test_the_help_of_the_command_loads_only_commands_of_the_members() -> None:
+def test_cli_help_imports_only_the_cli_package_of_dqlite_node() -> None:
     code = (
         "import sys; from dqlite_dbapi.cli.main import cli;"
         " cli(['--help'], standalone_mode=False); print(*sys.modules, file=sys.stderr)"
@@ -312,16 +314,16 @@ def circle(pairs: frozenset[tuple[str, str]]) -> list[str]:
     return []
 
 
-def test_imports_form_no_circle() -> None:
+def test_there_are_no_import_cycles() -> None:
     assert not (found := circle(arrows() - BACK_IMPORTS)), " imports ".join(found)
 
 
-def test_each_allowed_import_closes_a_circle() -> None:
+def test_each_allowlisted_import_cycle_still_exists() -> None:
     report([f"{pair} can be taken out of BACK_IMPORTS" for pair in sorted(BACK_IMPORTS)
             if not circle(arrows() - (BACK_IMPORTS - {pair}))])  # fmt: skip
 
 
-def test_importing_the_driver_loads_no_optional_part() -> None:
+def test_importing_the_driver_loads_no_optional_packages() -> None:
     code = "import sys, dqlite_dbapi; print(*{name.partition('.')[0] for name in sys.modules})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     unwanted = {"asyncio", "sqlalchemy", "alembic", "cffi", "_cffi_backend", "dqlite_node", "click"}

@@ -37,14 +37,14 @@ def on_macos(tmp_path, monkeypatch):
     return run
 
 
-def test_macos_makes_certificates(on_macos, tmp_path):
+def test_certs_command_works_on_macos(on_macos, tmp_path):
     done = on_macos("certs pki --member db1")
     assert done.returncode == 0, done.stderr
     assert list(tmp_path.rglob("db1*"))
 
 
 @pytest.mark.parametrize("words", ["demo", "run --data-dir data --address 127.0.0.1:9001"])
-def test_macos_is_told_to_run_members_in_docker(on_macos, words):
+def test_running_a_member_on_macos_fails_and_suggests_docker(on_macos, words):
     done = on_macos(words)
     assert done.returncode == 1
     assert "docker compose up" in done.stderr

@@ -69,7 +69,7 @@ def check(tmp_path, monkeypatch, capsys):
     return run
 
 
-def test_it_goes_on_after_a_failure_and_repeats_only_that(check):
+def test_run_continues_after_a_failed_step_and_rerun_repeats_only_that_step(check):
     steps = {"a": "true", "b": "cat build/missing", "c": "true"}
     assert check(**steps) == (1, "abc", ["passed", "FAILED", "passed"])
     assert "build/missing" in Path("build/release/b.log").read_text()
@@ -78,7 +78,7 @@ def test_it_goes_on_after_a_failure_and_repeats_only_that(check):
     assert check(**steps) == (0, "", ["passed"] * 3)
 
 
-def test_it_is_resumed_after_ctrl_c(check, monkeypatch):
+def test_run_resumes_at_the_interrupted_step_after_ctrl_c(check, monkeypatch):
     call = subprocess.call
 
     def interrupt_b(command, **options):
@@ -93,7 +93,7 @@ def test_it_is_resumed_after_ctrl_c(check, monkeypatch):
     assert check(**steps) == (0, "bc", ["passed"] * 3)
 
 
-def test_it_waits_for_the_step_of_a_run_that_was_killed(check):
+def test_new_run_waits_for_the_step_that_a_killed_run_left_running(check):
     def start(step):
         code = (
             f"import sys; sys.path.insert(0, {str(ROOT / '.ci')!r}); from release_check import *;"
@@ -113,7 +113,7 @@ def test_it_waits_for_the_step_of_a_run_that_was_killed(check):
     assert resumed.returncode == 0
 
 
-def test_steps_may_skip_no_test(check):
+def test_steps_get_the_variables_that_forbid_skipping_tests(check):
     assert check(a='test "$REQUIRE_ROOT" && test "$REQUIRE_HISTORY"') == (0, "a", ["passed"])
 
 
@@ -121,7 +121,7 @@ def test_steps_may_skip_no_test(check):
     "change",
     ["echo 2 >code", f"echo 2 >code; {COMMIT}", "rm code", "touch new", "echo 2 >untracked"],
 )
-def test_results_of_other_code_do_not_count(check, change):
+def test_code_change_invalidates_earlier_results(check, change):
     shell("echo 1 >untracked")
     check(a="true")
     shell(change)
@@ -137,13 +137,13 @@ def test_results_of_a_shortened_run_do_not_count(check, monkeypatch, variable):
     assert check(a="true") == (0, "a", ["passed"])
 
 
-def test_a_step_during_which_the_code_changes_has_checked_neither_version(check):
+def test_code_change_during_a_step_invalidates_its_result(check):
     assert check(a="true", b="echo 2 >code") == (1, "ab", ["code changed"] * 2)
     shell("echo 1 >code")
     assert check("--list", a="true", b="echo 2 >code") == (0, "", ["passed", "code changed"])
 
 
-def test_named_steps_run_alone_and_again(check):
+def test_naming_a_step_runs_only_that_step_even_if_it_has_passed(check):
     assert check("b", a="true", b="true") == (0, "b", ["not run", "passed"])
     assert check("b", a="true", b="false") == (1, "b", ["not run", "FAILED"])
 
@@ -161,7 +161,7 @@ def test_steps_do_not_get_the_arguments_of_the_runner(check, monkeypatch):
     assert check("a", a="make a") == (0, "a", ["passed"])
 
 
-def test_a_result_outlasts_commits_and_changes_to_the_files_of_other_steps(check):
+def test_result_stays_valid_after_commits_and_changes_to_unrelated_files(check):
     check(a="true", d="true")
     shell("echo today >CHANGELOG.md")
     assert check(a="true", d="true") == (0, "d", ["passed"] * 2)
@@ -169,7 +169,7 @@ def test_a_result_outlasts_commits_and_changes_to_the_files_of_other_steps(check
     assert check(a="true", d="true") == (0, "", ["passed"] * 2)
 
 
-def test_full_lengths_need_the_switch_and_the_network_needs_the_name(check):
+def test_long_steps_run_only_with_full_flag_and_network_steps_only_by_name(check):
     steps = dict.fromkeys("afn", "true")
     assert check(**steps) == (0, "a", ["passed", "not run", "not run"])
     assert check("--full", **steps) == (0, "f", ["passed", "passed", "not run"])
@@ -199,7 +199,7 @@ def test_ci_stops_at_a_failure_unless_it_is_to_keep_going(check):
     assert check("--keep-going", as_ci=True, a="false", b="true")[:2] == (1, "ab")
 
 
-def test_only_ci_works_without_a_repository(check, capsys):
+def test_ci_runs_without_a_git_repository_but_release_check_refuses(check, capsys):
     clean = ci_steps()[-1].command
     shell("touch new")
     assert check(as_ci=True, a=clean)[:2] == (1, "a")
@@ -214,7 +214,7 @@ def test_only_ci_works_without_a_repository(check, capsys):
     ("system", "given", "used"),
     [("debian", "", "apt"), ("debian", "none", "none"), ("ubuntu", "", ""), ("fedora", "", "")],
 )
-def test_apt_is_only_the_default_and_only_on_debian(check, monkeypatch, system, given, used):
+def test_source_downloads_default_to_apt_only_on_debian(check, monkeypatch, system, given, used):
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": system})
     monkeypatch.delenv("DQLITE_PLACES", raising=False)
     if given:
@@ -235,7 +235,7 @@ def test_a_full_release_runs_every_check_of_the_makefile(real_steps):
     assert covered == set(re.findall(r"(?m)^  (\S+)", shell("make help"))) - NO_CHECKS
 
 
-def test_which_results_a_file_invalidates(real_steps):
+def test_changed_file_invalidates_only_the_steps_that_depend_on_it(real_steps):
     def readers(path):
         return {step.name for step in short if step.depends_on(path)}
 
@@ -262,12 +262,12 @@ def test_a_step_depends_on_all_that_its_files_import(real_steps):
     }
 
 
-def test_a_sample_of_the_matrix_has_each_fault_and_follows_its_seed():
+def test_fault_matrix_sample_covers_every_fault_and_is_determined_by_its_seed():
     assert [each.fault for each in chosen_sample(1)] == list(FAULTS)
     assert chosen_sample(1) == chosen_sample(1) != chosen_sample(2)
 
 
-def test_a_sample_of_tests_ends_at_its_limit_and_follows_its_seed(tmp_path):
+def test_sampled_run_stops_at_its_time_limit_and_is_ordered_by_its_seed(tmp_path):
     def passed(options):
         output = shell(
             f"cd {tmp_path}; PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable}"

@@ -76,7 +76,7 @@ def build(sources, native, environment):
         pytest.param("auto", NO_ENGINE, {CODEC}, id="no libdqlite"),
     ],
 )
-def test_a_wheel_has_its_parts(sources, native, environment, compiled):
+def test_wheel_has_the_expected_tag_extensions_and_licences(sources, native, environment, compiled):
     done, wheels = build(sources, native, environment)
     assert done.returncode == 0, done.stderr
     (wheel,) = wheels
@@ -103,7 +103,9 @@ def test_a_wheel_has_its_parts(sources, native, environment, compiled):
         pytest.param({"DQLITE_SOURCE": "nowhere"}, "DQLITE_SOURCE=nowhere", id="no source"),
     ],
 )
-def test_require_fails_and_gives_the_command_that_helps(sources, environment, command):
+def test_required_native_build_fails_with_a_remedy_when_tools_are_missing(
+    sources, environment, command
+):
     done, wheels = build(sources, "require", environment)
     assert done.returncode != 0
     assert wheels == []
@@ -145,7 +147,7 @@ def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
         assert command in done.stderr
 
 
-def test_the_commands_of_the_manual(sources):
+def test_extras_named_in_the_install_guide_exist_and_resolve(sources):
     """pip finds each extra, and all that it needs; the tests above compile."""
     page = ROOT / "docs" / "how-to" / "install.md"
     named = re.findall(r"^\| `(\w+)` \|", page.read_text(encoding="utf-8"), re.M)

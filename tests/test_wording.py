@@ -80,7 +80,7 @@ def _files() -> Iterator[Path]:
     yield from (page for page in (ROOT / "docs").rglob("*.md") if page.name != "code-map.md")
 
 
-def test_users_read_the_words_of_the_field() -> None:
+def test_messages_and_manual_contain_no_banned_jargon() -> None:
     breaches = [
         f"{path.relative_to(ROOT)}: {advice}"
         for path in _files()
@@ -90,7 +90,7 @@ def test_users_read_the_words_of_the_field() -> None:
     assert not breaches, "\n".join(breaches)
 
 
-def test_messages_and_help_need_no_source_tree_and_no_glossary() -> None:
+def test_messages_and_help_mention_no_repository_paths_or_internal_terms() -> None:
     breaches = [
         f"{path.relative_to(ROOT)}: {text}"
         for path in _files()
@@ -102,7 +102,7 @@ def test_messages_and_help_need_no_source_tree_and_no_glossary() -> None:
 
 
 @pytest.mark.parametrize("name", PUBLIC)
-def test_public_docstrings_need_no_source_tree_and_no_glossary(name: str) -> None:
+def test_public_docstrings_mention_no_repository_paths_or_internal_terms(name: str) -> None:
     module = importlib.import_module(name)
     public = [module, *_public_members(module)]
     public += [each for kind in public if inspect.isclass(kind) for each in _public_members(kind)]
@@ -125,5 +125,7 @@ def _public_members(owner: object) -> list[object]:
         ('log("no leader was found, see founding_wait.py")', 0),
     ],
 )
-def test_messages_and_help_are_read_but_not_other_docstrings(source: str, count: int) -> None:
+def test_jargon_check_covers_messages_and_help_but_not_other_docstrings(
+    source: str, count: int
+) -> None:
     assert sum(len(_advice(text)) for text in _python_texts(source)) == count
