@@ -36,7 +36,8 @@ from dqlite_node.settings import Settings
 CHUNK_SIZE = 1 << 22  #: bytes of a database's file
 INTERVAL = 1.0  #: seconds
 RETRY_TIMEOUT = 60.0  #: seconds for a failing store to recover, before a backup is aborted
-EXPIRY_INTERVAL, FIRST_EXPIRY_DELAY = 3600.0, 60.0  #: seconds
+EXPIRY_INTERVAL = 3600.0  #: seconds
+FIRST_EXPIRY_DELAY = 60.0  #: seconds
 MAX_AT_STOP = 1 << 26  #: bytes of databases up to which a stop completes another backup
 STOP_TIMEOUT = 5.0  #: seconds that a stop gives a larger one, or one that the next leader can store
 SEGMENT_COST = 1 << 12  #: bytes that a segment counts in addition to its own: it takes a request
@@ -65,7 +66,7 @@ class BaseBackups:
         is_disputed: Callable[[], bool] = lambda: False,
         has_successor: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`position` returns the writer's position; None while this member is not archiving.
+        """`position` returns the writer's position, or None while this member is not archiving.
 
         `is_untrusted`: whether the member's files may be wrong, and so must not become a base.
         `is_disputed`: the same, because copies differ and no majority agrees.
@@ -73,12 +74,14 @@ class BaseBackups:
         """
         self.generation = 0  #: the one that this member has begun
         self.trouble = ""
+
         self._settings = settings
         self._checkpointer = checkpointer
         self._position = position
         self._is_untrusted = is_untrusted
         self._is_disputed = is_disputed
         self._has_successor = has_successor
+
         self._watch = StoreWatch()
         self._archive: Objects | None = None
         self._known: tuple[tuple[str, int], BaseBackup | None] = (_NONE, None)  # the newest one
@@ -88,6 +91,7 @@ class BaseBackups:
         self._has_cleaned = False
         self._next_clean = time.monotonic() + FIRST_EXPIRY_DELAY
         self._newest = (-1, 0.0)  # last timestamp, and when it was first seen (monotonic)
+
         self._task = PeriodicTask(
             "bases",
             self._step,
@@ -121,7 +125,10 @@ class BaseBackups:
         return has_ended
 
     def await_base(self, keep_alive: Callable[[], None]) -> bool:
-        """Like `finish`, wait for the first backup, but keep running; False if it is missing."""
+        """Like `finish`, wait for the first backup, but keep running.
+
+        Returns False if the backup is still missing.
+        """
 
         def is_done(seconds: float) -> bool:
             position = self._position()
@@ -176,10 +183,16 @@ class BaseBackups:
         archive = self._archive.branch(position.branch)
         if self._known[0] != position.key:
             self._known = (position.key, Generation(archive, position.generation).newest_base)
+
         if self._is_due(position):
             self._known = (position.key, self._store(archive, position))
             self._was_disputed = False
-        if self._must_expire() if self._is_finishing else time.monotonic() > self._next_clean:
+
+        if self._is_finishing:
+            is_expiry_due = self._must_expire()
+        else:
+            is_expiry_due = time.monotonic() > self._next_clean
+        if is_expiry_due:
             self._next_clean = time.monotonic() + EXPIRY_INTERVAL
             remove_older(archive, self._kept_since(archive, position.generation) / 1e6)
             self._has_cleaned = True
@@ -197,6 +210,7 @@ class BaseBackups:
         if newest.at != self._newest[0]:
             self._newest = (newest.at, time.monotonic())
         latest = newest.at + round((time.monotonic() - self._newest[1]) * 1e6)
+
         # Leaders of earlier releases have stamped whatever their clock showed.
         latest = min(latest, now() - (newest.offset or 0))
         oldest = latest - round(min(self._settings.archive_keep * DAY * 1e6, latest))
@@ -204,13 +218,15 @@ class BaseBackups:
 
     def _is_due(self, position: Position) -> bool:
         """Whether a backup is missing, would speed up restores, or would let segments expire."""
-        record, newest = self._checkpointer.base.checkpoint, self.newest(position)
+        record = self._checkpointer.base.checkpoint
+        newest = self.newest(position)
         if record.index + 1 < position.start.first or not record.index or self._may_be_wrong():
             return False
         if self._was_disputed or not self.has_base(position):
             return True
         if self._is_finishing and not (self._is_small() and self._must_expire()):
             return False
+
         last = newest or BaseBackup("", 0, position.start.at, 0, 0, [], [], 0, 0)
         segments = position.segments - last.segments
         cost = position.bytes - last.bytes + segments * SEGMENT_COST
@@ -221,6 +237,7 @@ class BaseBackups:
     def _store(self, archive: Objects, position: Position) -> BaseBackup:
         with self._checkpointer.lock:
             record = self._checkpointer.base.checkpoint
+
         # Another member may have begun at the same entry, and have stored later pages.
         folder = f"{record.index:016}-{secrets.token_hex(4)}"
         prefix = f"{position.generation:06}/data/{folder}/"
@@ -231,11 +248,13 @@ class BaseBackups:
                 end = self._checkpointer.base.checkpoint
             if end.begun > end.index:
                 raise ArchiveError("a checkpoint of the member's files is incomplete")
+            # The copy may have pages as new as `end`, so the archive needs the log up to there.
             while self._check(position).next <= end.transaction:
                 time.sleep(INTERVAL)
         except Exception:
             _remove(archive, prefix)  # the store may have failed for lack of space
             raise
+
         base = BaseBackup(
             folder, record.index, end.at, record.transaction, record.at, list(record.databases),
             chunks, position.bytes, position.segments,
@@ -248,7 +267,8 @@ class BaseBackups:
         self, archive: Objects, pos: Position, record: CheckpointRecord, prefix: str, index: int
     ) -> int:
         """Store one database; return the number of chunks."""
-        path, count = self._checkpointer.base.folder / str(index), 0
+        path = self._checkpointer.base.folder / str(index)
+        count = 0
         while record.databases[index] != FREE_PLACE:
             start = count * CHUNK_SIZE
             with self._checkpointer.lock:
@@ -260,12 +280,14 @@ class BaseBackups:
                 with sums_of(path).open("rb") as sums:
                     sums.seek(start // PAGE * 4)
                     is_intact = sums.read(len(chunk) // PAGE * 4) == libdqlite.page_sums(chunk)
+
             if not chunk:
                 return count
             if not is_intact:
                 for at in range(start, start + len(chunk), RANGE_PAGES * PAGE):
                     libdqlite.suspect(index, at // PAGE + 1)
                 raise ArchiveError(f"the database {record.databases[index]!r} has damaged pages")
+
             self._check(pos)
             archive.put(f"{prefix}{index}-{count:06}", chunk)
             count += 1
@@ -287,6 +309,7 @@ class BaseBackups:
                 self._settings.address,
             )
             raise Abandoned
+
         until = time.monotonic() + RETRY_TIMEOUT
         while not (new := self._position()) and libdqlite.leads() and time.monotonic() < until:
             time.sleep(INTERVAL)
@@ -298,7 +321,9 @@ class BaseBackups:
 
 def remove_older(archive: Objects, cutoff: float) -> None:
     """Delete what only restores to before `cutoff`, a timestamp in seconds, would need."""
-    until, generations, all_branches = cutoff * 1e6, Generation.all(archive), branches(archive)
+    until = cutoff * 1e6
+    generations = Generation.all(archive)
+    all_branches = branches(archive)
     if not all(each.closed for each in all_branches):
         return  # the main line has the past of all sides, which may want to keep more of it
     _remove_from_main_line(archive, generations, until)
@@ -315,6 +340,7 @@ def _remove_from_main_line(archive: Objects, generations: list[Generation], unti
         kept = generations[index]
         if kept.start is None or kept.start.at > until:
             continue
+
         base = _last_base(kept, until)
         if (base or _has_whole_log(kept)) and not kept.is_superseded:
             # Of a generation that an earlier release has removed, the merged segments are left.
@@ -362,6 +388,7 @@ def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> No
         if archive.number(f"{name}/closed-at") >= until:
             continue
         generations = Generation.all(archive.branch(name))
+
         if all(each.end < until for each in generations):
             for generation in generations:
                 _remove_generation(generation)
@@ -379,13 +406,16 @@ def _remove_before(archive: Objects, generation: int, base: BaseBackup) -> None:
     """Remove what comes before a base."""
     for kind in ("base", "data"):
         _remove(archive, f"{generation:06}/{kind}/", f"{generation:06}/{kind}/{base.index:016}")
+
     for kept in archive.segment_names(generation, base.index + 1, 1):
         # The names of merged ones begin with their last entry, so the same bound fits them.
         for kind in ("landmarks", "log", "merged-landmarks", "merged"):
             prefix = f"{generation:06}/{kind}/"
             _remove(archive, prefix, f"{prefix}{index_of(kept):016}")
+
     prefix = f"{generation:06}/checksums/"
     _remove(archive, prefix, f"{prefix}{base.transaction:016}")
+
     # The last clock jumps stay, since later ones may undo them.
     prefix = f"{generation:06}/clock/"
     older = [e for e in archive.names(prefix) if e < f"{prefix}{base.transaction_at:020}"]

@@ -106,7 +106,9 @@ class Bucket:
         except ArchiveError as error:
             if self._config or not _WANTS_CHECKSUM.search(error.message):
                 raise
+
         # A bucket with Object Lock wants a checksum, which some other stores refuse.
+        # One assignment: another thread must not see the new options with the old clients.
         self._config, self._writers = {"checksum_algorithm": "sha256"}, {}
         return self._put(name, content)
 
@@ -164,12 +166,15 @@ class Bucket:
     def sizes(self, prefix: str, after: str, limit: int | None) -> dict[str, int]:
         """See `Store`."""
         sizes: dict[str, int] = {}
-        last, is_ordered = "", True
+        last = ""
+        is_ordered = True
         with self._translating_errors():
-            folder, offset = prefix.rstrip("/"), after or None
+            folder = prefix.rstrip("/")
+            offset = after or None
             for batch in self._store.list(folder, offset=offset, chunk_size=_LIST_BATCH):
                 for name, size in ((each["path"], each["size"]) for each in batch):
-                    last, is_ordered = name, is_ordered and last <= name
+                    is_ordered = is_ordered and last <= name
+                    last = name
                     # The marker of a folder is listed without its slash, like an object.
                     if name.startswith(prefix) and name > after and not is_hidden(name):
                         sizes[name] = size

@@ -33,13 +33,18 @@ class CheckedBuilder:
         self._chunk_pages: set[int] = set()  # damaged pages that an incomplete transaction has
 
     def load(self, file: str, database: str, *, has_sums: bool = True) -> None:
-        """Copy a whole file, if its database is wanted; FileNotFoundError without the file."""
+        """Copy a whole file, if its database is wanted.
+
+        Raises FileNotFoundError if the file is missing.
+        """
         if not self._wants(database):
             return
+
         sink = self.builder.sink(database)
         if not has_sums:
             why = f"an earlier release kept the removed database {database!r} without checksums"
             self.builder.unverified = why
+
         for content, wrong in read_pages(self._files, file, has_sums=has_sums):
             if sink is not None:
                 sink.write(content)
@@ -76,12 +81,16 @@ class CheckedBuilder:
     def restart(self) -> None:
         """See `Builder.restart`."""
         self.builder.restart()
-        self._damaged, self._assembly = {}, ChunkTracker()
+        self._damaged = {}
+        self._assembly = ChunkTracker()
 
     def apply(self, transactions: Sequence[Transaction], until: int) -> bool:
         """See `Builder.apply`."""
         has_more = self.builder.apply(transactions, until)
-        for each in takewhile(lambda each: each.at <= until, transactions if self._damaged else ()):
+        if not self._damaged:
+            return has_more
+
+        for each in takewhile(lambda each: each.at <= until, transactions):
             if each.chunk == 1:
                 self._chunk_pages = set()
             if each.chunk:

@@ -56,7 +56,8 @@ class Survey(NamedTuple):
     @classmethod
     def of(cls, periods: Iterable[Period]) -> Survey:
         """Turn the timestamps of some periods into times."""
-        spans, landmarks = [], []
+        spans = []
+        landmarks = []
         for first, last, own, timeline, *_ in periods:
             spans.append((timeline.time(first), timeline.time(last)))
             landmarks += [each._replace(at=timeline.time(each.at)) for each in own]
@@ -89,7 +90,8 @@ class _Spool:
     def clear(self) -> None:
         if self._file is not None:
             self._file.close()
-        self._file, self._numbers = None, array("I")
+        self._file = None
+        self._numbers = array("I")
 
 
 class Builder:
@@ -103,7 +105,7 @@ class Builder:
         *,
         verifies: bool = True,
     ) -> None:
-        """`open_sink` gets the name of a database; None: it is not wanted.
+        """`open_sink` gets the name of a database, and returns None if it is not wanted.
 
         `drop_sink` gets that of a wanted one that was removed. `folder`: where the pages of a large
         transaction wait for its commit; by default the system's one for temporary files.
@@ -114,17 +116,20 @@ class Builder:
         self._spool = _Spool(folder)
         self._drop_sink = drop_sink
         self._open_sink = open_sink
+
         self._sinks: dict[str, PagedSink | None] = {}
         self._pages: dict[tuple[str, int], bytes] = {}
         self._sizes: dict[str, int] = {}
         self.databases: set[str] = set()  #: those that currently exist
         self.reached = Reached(0, 0)
+
         self._has_time = True  # the last transaction has a timestamp
         self._is_now = True  # the present state was requested, and reached
         self._began = now()
         self.timeline = Timeline()  #: of the history that it comes from
         self._offset = 0  # of the clock at the last transaction
         self._is_exact = False  # a timestamp was asked for
+
         #: The checksums of the wanted databases, if `restart` has asked for them.
         self._sums: dict[str, ChecksumSink] | None = None
         self.compared = 0  #: the entry at which the members' checksums matched; 0: none
@@ -136,8 +141,12 @@ class Builder:
         self.close()
         for name in list(self._sinks):
             self.remove(name)
-        self._assembly, self._sums = ChunkTracker(), {} if has_checksums else None
-        self._has_time, self.compared, self.unverified = True, 0, ""
+
+        self._assembly = ChunkTracker()
+        self._sums = {} if has_checksums else None
+        self._has_time = True
+        self.compared = 0
+        self.unverified = ""
         self.begin((), Reached(0, 0))
 
     def checksums(self) -> Mapping[str, ChecksumSink]:
@@ -154,16 +163,18 @@ class Builder:
         other = Builder(lambda _: None, lambda _: None)
         other._sums = {name: each.detached() for name, each in (self._sums or {}).items()}
         other._sinks.update(other._sums)
-        other._assembly, other._spool, self._spool = self._assembly, self._spool, other._spool
+        other._assembly = self._assembly
+        other._spool, self._spool = self._spool, other._spool
         other.begin(self.databases, self.reached)
         return other
 
     def set_target(self, until: int, timeline: Timeline) -> int:
         """Convert the target, a time in microseconds since 1970 or a `Stamp`, to a timestamp.
 
-        ArchiveError if a clock jump has made the time ambiguous.
+        Raises ArchiveError if a clock jump has made the time ambiguous.
         """
-        self.timeline, self._is_exact = timeline, isinstance(until, Stamp)
+        self.timeline = timeline
+        self._is_exact = isinstance(until, Stamp)
         try:
             return until if self._is_exact else timeline.timestamp(until, self._began)
         except Ambiguous as error:
@@ -177,9 +188,10 @@ class Builder:
         return (known if self.timeline.jumps or known != at else at + self._offset) / 1e6
 
     def sink(self, database: str) -> PagedSink | None:
-        """Return where a database goes, None if it is not wanted."""
+        """Return where a database goes, or None if it is not wanted."""
         if database == FREE_PLACE:
             return None
+
         if database not in self._sinks:
             sink = self._open_sink(database)
             if sink is not None and self._sums is not None:
@@ -191,10 +203,14 @@ class Builder:
 
     def begin(self, databases: Iterable[str], reached: Reached) -> None:
         """Set the starting state: the existing databases, and their last transaction."""
-        self.databases, self.reached = set(databases) - {FREE_PLACE}, reached
+        self.databases = set(databases) - {FREE_PLACE}
+        self.reached = reached
 
     def apply(self, transactions: Iterable[Transaction], until: int) -> bool:
-        """Apply transactions in order; False at the first one after the timestamp `until`."""
+        """Apply transactions in order.
+
+        Stops and returns False at the first one after the timestamp `until`.
+        """
         self._is_now = self.timeline.time(until) > self._began - RECENT * 1e6
         for each in transactions:
             if each.at > until:
@@ -209,18 +225,22 @@ class Builder:
 
     def _add(self, entry: Transaction) -> bool:
         """Apply or spool an entry; return whether it commits a transaction."""
-        name, incomplete = entry.database, self._assembly.first
+        name = entry.database
+        incomplete = self._assembly.first
         try:
             completed = self._assembly.add(entry)
         except MissingChunks as error:
             raise ArchiveError(str(error)) from error
+
         if completed is not None and entry.removes:
             self.remove(name)
         elif completed is not None:
-            for pages in self._spool.take() if completed.chunks else ():
-                self.write(completed.last._replace(pages=pages))
+            if completed.chunks:
+                for pages in self._spool.take():
+                    self.write(completed.last._replace(pages=pages))
             self.write(completed.last)
             self.databases.add(name)
+
         if self._assembly.first != incomplete:  # it is committed or abandoned
             self._spool.clear()
         if not entry.commits and self.sink(name) is not None:
@@ -243,7 +263,8 @@ class Builder:
         if self._sinks.pop(database, None) is not None:
             self._pages = {key: page for key, page in self._pages.items() if key[0] != database}
             self._sizes.pop(database, None)
-            (self._sums or {}).pop(database, None)
+            if self._sums:
+                self._sums.pop(database, None)
             self._drop_sink(database)
 
     def write(self, transaction: Transaction) -> None:
@@ -251,6 +272,7 @@ class Builder:
         name = transaction.database
         if self.sink(name) is None:
             return
+
         for number, page in transaction.pages.items():
             self._pages[name, number] = bytes(page)  # a view would pin its whole segment
         if transaction.size is not None:
@@ -259,7 +281,7 @@ class Builder:
             self.flush()
 
     def finish(self) -> None:
-        """Flush the remaining pages; ArchiveError if the time of the result is unknown."""
+        """Flush the remaining pages. Raises ArchiveError if the time of the result is unknown."""
         self.close()
         if not self._has_time and not self._is_now:
             raise ArchiveError(
@@ -277,14 +299,17 @@ class Builder:
         keys = sorted(key for key in self._pages if key[1] <= self._sizes.get(key[0], key[1]))
         # Within a run of consecutive pages, page number minus list index is constant.
         for (name, _), run in groupby(enumerate(keys), lambda e: (e[1][0], e[1][1] - e[0])):
-            consecutive, sink = [key for _, key in run], self.sink(name)
+            consecutive = [key for _, key in run]
+            sink = self.sink(name)
             for start in range(0, len(consecutive), BATCH_PAGES):
                 batch = consecutive[start : start + BATCH_PAGES]
                 if sink is not None:
                     sink.patch((batch[0][1] - 1) * PAGE, b"".join(self._pages[e] for e in batch))
+
         for name, size in self._sizes.items():
             sink = self.sink(name)
             if sink is not None:
                 sink.resize(size * PAGE)
+
         self._pages.clear()
         self._sizes.clear()

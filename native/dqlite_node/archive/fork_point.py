@@ -35,7 +35,7 @@ class _Shared(NamedTuple):
 def last_shared(
     generation: Generation, directory: Path, record: CheckpointRecord, stored: int
 ) -> int:
-    """Return until which timestamp a member equals the archive up to a generation; 0 if unknown.
+    """Return until which timestamp a member equals the archive up to a generation, or 0 if unknown.
 
     `record`: its last checkpoint. `stored`: a timestamp that it has archived, or 0.
     """
@@ -62,14 +62,18 @@ def has_stamp(generation: Generation | None, stamp: int) -> bool:
 
 
 def _search(generation: Generation | None, has: _Has) -> _Shared:
-    """Return the transaction before the first one that a side lacks; zeros if that is unknown."""
+    """Return the transaction before the first one that a side lacks.
+
+    Its fields are 0 if that is unknown.
+    """
     while generation is not None:
         names = generation.segment_names()
         count = bisect_left(names, True, key=partial(_lacks_segment, generation, has))
 
         start = generation.start
         known = [(start.transaction, start.transaction_at)] if start else []
-        known += _transactions(generation, names[count - 1]) if count else []
+        if count:
+            known += _transactions(generation, names[count - 1])
         count = bisect_left(known, True, key=lambda each: has(*each) is False)
 
         entry, at = known[count - 1] if count else (0, 0)
@@ -80,7 +84,7 @@ def _search(generation: Generation | None, has: _Has) -> _Shared:
 
 
 def _last_before_next(generation: Generation, entry: int, at: int) -> int:
-    """Return the timestamp before the transaction that follows one; `at` if none is known."""
+    """Return the timestamp before the transaction that follows one, or `at` if none is known."""
     if at >= generation.begun_at:  # until then, an earlier generation counts
         with suppress(FileDamaged):
             for segment in generation.segments(entry):
@@ -97,7 +101,7 @@ def _lacks_segment(generation: Generation, has: _Has, name: str) -> bool:
 
 
 def _transactions(generation: Generation, name: str) -> list[tuple[int, int]]:
-    """Return the entries and timestamps of a segment; none if it is damaged or missing."""
+    """Return the entries and timestamps of a segment, or none if it is damaged or missing."""
     try:
         segment = decode_segment(name, generation.contents.get(name))
     except FileDamaged:

@@ -71,17 +71,21 @@ class Generation:
     @classmethod
     def all(cls, contents: Objects, numbers: Iterable[int] | None = None) -> list[Generation]:
         """Return the generations of an archive, or those with these `numbers`, in order."""
+        if numbers is None:
+            numbers = contents.generations()
+
         generations: list[Generation] = []
-        for number in contents.generations() if numbers is None else numbers:
+        for number in numbers:
             generations.append(cls(contents, number, generations[-1] if generations else None))
         return generations
 
     @classmethod
     def newest(cls, contents: Objects) -> Generation | None:
-        """Return the last generation, listed or not; WrongKey if the key does not fit it."""
+        """Return the last generation, listed or not. Raises WrongKey if the key does not fit it."""
         numbers = contents.generations()
         while contents.is_begun(following := max(numbers, default=0) + 1):
             numbers.append(following)
+
         newest = cls.all(contents, numbers)[-1] if numbers else None
         if newest and newest.start is None:
             for error in newest.damage.values():
@@ -90,13 +94,16 @@ class Generation:
         return newest
 
     def get(self, name: str) -> bytes:
-        """Return an object; FileDamaged if it is damaged or missing."""
+        """Return an object. Raises FileDamaged if it is damaged or missing."""
         content = self.contents.get(name)
         self.intact.add(name)
         return content
 
     def get_or_empty(self, name: str) -> bytes:
-        """Return an object's content; b"" if it is damaged, or was deleted since it was listed."""
+        """Return an object's content.
+
+        The result is empty if the object is damaged, or was deleted since it was listed.
+        """
         try:
             content = self.contents.find(name)
         except FileDamaged as error:
@@ -143,6 +150,7 @@ class Generation:
         for name in names:
             if not is_merged(name) and index_of(name) in merged:
                 continue
+
             try:
                 found, segment = self._read_or_replacement(name)
             except FileDamaged as error:
@@ -170,7 +178,7 @@ class Generation:
 
     @cached_property
     def term(self) -> Term | None:
-        """The last term in which it was written; None if only earlier releases have written it."""
+        """The last term in which it was written, or None if only earlier releases wrote it."""
         start = self._stored_start
         for content in self._newest_first(self.names("term")):
             term = Term.of(json.loads(content))
@@ -181,7 +189,8 @@ class Generation:
     @cached_property
     def owners(self) -> dict[str, Term]:
         """The last record of each cluster that has written it, by name. A move makes a new one."""
-        names, last = self.names("term"), {}
+        names = self.names("term")
+        last = {}
         for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
             if content:
                 term = Term.of(json.loads(content))
@@ -195,28 +204,33 @@ class Generation:
             segment = next(self._intact_segments(e for e in names if index_of(e) <= entry), None)
         else:
             segment = self.tail.segment
+
         if segment is not None:
             changes = segment.meta.get(WRITERS, [(0, segment.meta.get(WRITER, ("", 0)))])
             home, since = [each for first, each in changes if first <= (entry or segment.last)][-1]
         else:  # only a base has it
-            home, since = next((e.home for e in self.owners.values()), ""), self.begun_at
+            home = next((e.home for e in self.owners.values()), "")
+            since = self.begun_at
+
         if not home:
             return "an unknown host (releases up to 0.3.0 record none)"
         return f"{home} (since {show_stamp(self.timeline, since)})"
 
     @cached_property
     def start(self) -> Start | None:
-        """Where it begins; None if all objects that record this are damaged."""
+        """Where it begins, or None if all objects that record this are damaged."""
         return self._stored_start or (self.term.start if self.term else self._guessed_start())
 
     def _guessed_start(self) -> Start | None:
         """Infer the start from the other objects. Assume a gap before it: it may be too late."""
-        end, first = self.previous.end if self.previous else 0, 0
+        end = self.previous.end if self.previous else 0
+        first = 0
         for segment in self._intact_segments(self.segment_names()):
             first = first or segment.first
             for each in segment.transactions:
                 if each.at > end:
                     return Start(first, each.at, 0, each.at)
+
         for base in self.bases[:1]:
             at = max(base.at, end + 1)
             return Start(base.index + 1, at, base.transaction, base.transaction_at)
@@ -225,9 +239,11 @@ class Generation:
     @cached_property
     def is_superseded(self) -> bool:
         """Whether a deposed leader has begun it, while the next one continued in an earlier one."""
-        own, before = self.term, self.previous
+        own = self.term
+        before = self.previous
         if before is None or self.start is None:
             return False
+
         if own and before.term:
             # An older copy of a cluster has the same ids, and an earlier term.
             is_same = own.cluster.is_same(before.term.cluster)
@@ -235,6 +251,7 @@ class Generation:
                 return False
             if own.number < before.term.number:
                 return self.end <= before.end
+
         # Leaders of earlier releases record no terms: only the other's later transactions show it.
         return self.usable_bases in ([], [EMPTY]) and before.end > max(self.start.at, self.end)
 
@@ -262,15 +279,23 @@ class Generation:
         return self._last_stored < self.start.first and not self.damage
 
     def segments(self, after: int) -> Iterator[PackedSegment]:
-        """Yield all segments after an entry; FileDamaged at one that is damaged or missing."""
+        """Yield all segments after an entry.
+
+        Raises FileDamaged at one that is damaged or missing.
+        """
         # Read these first: they are stored after the segments, and show how far those reached.
-        stored, base = self._last_stored, self.newest_base or EMPTY
-        last, at = after, base.transaction_at
+        stored = self._last_stored
+        base = self.newest_base or EMPTY
+
+        last = after
+        at = base.transaction_at
         following = after + 1  # the first entry of the next segment
         for segment in self._consecutive_segments(after):
-            last, following = max(last, segment.last), segment.last + 1
+            last = max(last, segment.last)
+            following = segment.last + 1
             at = max([at, *(each.at for each in segment.transactions)])
             yield segment
+
         if last < max(stored, base.transaction) or at < base.at:
             raise self._gap_error(following, f"the entries from {last + 1} on")
 
@@ -283,7 +308,8 @@ class Generation:
                 for segment in self._listed_segments(max(after, last)):
                     new = [each for each in segment.transactions if each.entry > last]
                     if new:
-                        last, failures = segment.last, []
+                        last = segment.last
+                        failures = []
                         yield segment._replace(transactions=new)
                 return
             except FileDamaged as error:
@@ -294,20 +320,24 @@ class Generation:
                 self._listed.pop("segments", None)
 
     def _listed_segments(self, after: int) -> Iterator[PackedSegment]:
-        last, following = after, after + 1
+        last = after
+        following = after + 1
         names = self.segment_names(following)
         contents = prefetch(self.get, names)
         for name in names:
             if index_of(name) > last + 1:
                 raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
+
             try:
                 segment = decode_segment(name, next(contents))
             except FileDamaged as error:
                 if is_merged(name):
                     self.damage[name] = error
                 raise
-            last, following = max(last, segment.last), segment.last + 1
+            last = max(last, segment.last)
+            following = segment.last + 1
             yield segment
+
         yield from self._unlisted(following)
 
     def _gap_error(self, first: int, what: str) -> FileDamaged:
@@ -318,14 +348,19 @@ class Generation:
 
     def _unlisted(self, first: int) -> Iterator[PackedSegment]:
         """Read the segments from entry `first` on by their names; some stores list them late."""
-        while (content := self.contents.find(name := segment_name(self.number, first))) is not None:
+        while True:
+            name = segment_name(self.number, first)
+            content = self.contents.find(name)
+            if content is None:
+                return
+
             segment = decode_segment(name, content)
             first = segment.last + 1
             yield segment
 
     @cached_property
     def _last_stored(self) -> int:
-        """The last archived entry according to the newest checksums; 0 without any."""
+        """The last archived entry according to the newest checksums, or 0 without any."""
         names = self.names("checksums", (self.newest_base or EMPTY).transaction)
         return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
 
@@ -338,13 +373,23 @@ class Generation:
         if names and last is None:
             last = next(self._intact_segments(reversed(self.segment_names())), None)
         is_damaged = bool(names) and (last is None or last.first < index_of(names[-1]))
-        first = last.last + 1 if last else self.start.first if self.start else 1
-        try:
-            for segment in () if is_damaged else self._unlisted(first):
-                last, first = segment, segment.last + 1
-        except FileDamaged as error:
-            self._skip(segment_name(self.number, first), error)
-            is_damaged = True
+
+        if last:
+            first = last.last + 1
+        elif self.start:
+            first = self.start.first
+        else:
+            first = 1
+
+        if not is_damaged:
+            try:
+                for segment in self._unlisted(first):
+                    last = segment
+                    first = segment.last + 1
+            except FileDamaged as error:
+                self._skip(segment_name(self.number, first), error)
+                is_damaged = True
+
         if last is None:
             return Tail(None, [], is_damaged)
         slim = last._replace(transactions=[each._replace(pages={}) for each in last.transactions])
@@ -355,7 +400,8 @@ class Generation:
         """Its newest timestamp, and the offset of the clock then."""
         segment = self.tail.segment
         ticks = [Tick(each.at, each.offset) for each in segment.transactions] if segment else []
-        ticks += [Tick(self.newest_base.at)] if self.newest_base else []
+        if self.newest_base:
+            ticks.append(Tick(self.newest_base.at))
         return max(ticks, default=Tick(), key=lambda each: each.at)
 
     @property
@@ -368,6 +414,7 @@ class Generation:
         names = [*self.names("landmarks"), *self.names("merged-landmarks")]
         names.sort(key=lambda each: last_of(each) if is_merged(each) else index_of(each))
         names.reverse()
+
         seen: set[Landmark] = set()  # those that are being merged are there twice
         covered = range(0)  # the entries of the last segment that was read in their place
         for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
@@ -394,7 +441,8 @@ class Generation:
     @cached_property
     def timeline(self) -> Timeline:
         """What turns its timestamps into times."""
-        last, known = self.last_tick, self.jumps
+        last = self.last_tick
+        known = self.jumps
         offsets = zip(known, [*(each.old for each in known[1:]), last.offset], strict=False)
         # A leader of an earlier release may have written segments, and no record of a jump in them.
         is_whole = all(old in (jump.new, None) for jump, old in offsets)
@@ -418,12 +466,15 @@ class Generation:
         before = self.previous
         if self.start is None:
             return before.end + 1 if before else 0
+
         at = self.start.at
         starts = [each for each in self.timeline.jumps if each.at < at and not each.is_measured]
-        known, earlier = set[int](), before if starts else None
+        known = set[int]()
+        earlier = before if starts else None
         while earlier is not None:
             known.update(each.at for each in earlier.jumps)
             earlier = earlier.previous
+
         for jump in starts:
             if jump.at not in known:
                 end = before.timeline.time(before.end) if before else 0
@@ -438,6 +489,7 @@ class Generation:
         """
         if self.start is None:
             return []
+
         oldest = self.contents.segment_names(self.number, 0, 1) if self.start.first == 1 else []
         if self.start.first == 1 and [*map(index_of, oldest)] in ([], [1]):
             return [EMPTY, *self.bases]
@@ -447,17 +499,18 @@ class Generation:
     def is_usable(self, base: BaseBackup) -> bool:
         """Whether a base's first chunks exist, and the segment that follows it."""
         names = self.contents.segment_names(self.number, base.index + 1, 1)
-        if (names and index_of(names[0]) > base.index + 1) or (
-            not names and base.at > base.transaction_at
-        ):
+        if names and index_of(names[0]) > base.index + 1:
             return False
+        if not names and base.at > base.transaction_at:
+            return False
+
         folder = f"{self._prefix}data/{base.folder}/"
         first = [f"{folder}{file_no}-{0:06}" for file_no, count in enumerate(base.chunks) if count]
         return not first or first[0] in self.contents.names(folder)
 
     @property
     def first_at(self) -> int | None:
-        """The first restorable timestamp; None without a base backup."""
+        """The first restorable timestamp, or None without a base backup."""
         return max(self.begun_at, self.usable_bases[0].at) if self.usable_bases else None
 
     def can_restore(self, position: Position) -> bool:

@@ -106,12 +106,13 @@ class MemberHistory:
     def restore(self, until: int, builder: Builder) -> None:
         """Rebuild the databases as they were at `until`, in microseconds since 1970.
 
-        ArchiveError if the history does not reach so far, FileDamaged if there is no way there
-        without a damaged file; see also `Builder.set_target`.
+        Raises ArchiveError if the history does not reach so far, and FileDamaged if there is no way
+        there without a damaged file. See also `Builder.set_target`.
         """
         with self._reading():
             is_newest = until >= NEWEST  # then jumps do not matter, and the log is read only once
             until = builder.set_target(until, Timeline() if is_newest else self._scan()[0])
+
             checked = CheckedBuilder(self._files, builder)
             if damage := self._attempt(until, checked, from_oldest=False):
                 checked.restart()
@@ -123,6 +124,7 @@ class MemberHistory:
                     raise damage
                 self.damage.append(damage)
             builder.finish()
+
         for warning in self._warnings:
             _log.warning("%s", warning)
 
@@ -137,13 +139,16 @@ class MemberHistory:
             raise self._too_old() from None
         except FileDamaged as damage:
             return damage
+
         builder.begin(checkpoint.databases, Reached(checkpoint.transaction, checkpoint.at))
-        log, is_at_end = LogScan(self._files, checkpoint.index), False
+        log = LogScan(self._files, checkpoint.index)
+        is_at_end = False
         try:
             is_at_end = all(checked.apply(each, until) for each in log)
         except FileDamaged as damage:
             if builder.reached.at != until:  # else whatever follows is later
                 raise _with_restore_hint(damage, builder) from None
+
         if log.torn:
             _log.warning(_TORN, log.torn, log.last)
         # Unlike a running member, a directory does not know how far the leader's log goes.
@@ -151,6 +156,7 @@ class MemberHistory:
         if is_at_end and is_local and 0 < builder.reached.at < until < NEWEST:
             ends = builder.reached.at, until
             _log.warning(_ENDS, *(show_stamp(builder.timeline, at) for at in ends))
+
         try:
             checked.check(sorted(builder.databases))
         except FileDamaged as damage:
@@ -161,6 +167,7 @@ class MemberHistory:
         """Restore the newest checkpoint before `until`, or the oldest."""
         if from_oldest and self._begins_before(until):
             return CheckpointRecord()
+
         start = None
         for state in self._states(checked):
             start = state.checkpoint if state.since <= until else None
@@ -168,6 +175,7 @@ class MemberHistory:
                 break
         if start:
             return start
+
         if not self._begins_before(until):
             raise next(iter(self._lost_files(undo_only=True)), None) or self._too_old()
         checked.restart()
@@ -186,6 +194,7 @@ class MemberHistory:
         state = read_checkpoint(self._files)
         # The log has the pages that the member overwrote during the copy.
         yield _State(first, state.at if state.begun == state.index else NEWEST)
+
         for undo in self._undo_chain(state, self._files.names()):
             later, state = state, self._undo(undo.name, checked)
             for name in later.file_numbers.keys() - state.file_numbers.keys():  # created since
@@ -197,6 +206,7 @@ class MemberHistory:
         file = f"{BASE}/{number}"
         with suppress(FileNotFoundError):
             return checked.load(file, database)
+
         now = read_checkpoint(self._files)
         checked.remove(database)
         if now.begun == now.index and now.file_numbers.get(database) == number:
@@ -205,6 +215,7 @@ class MemberHistory:
             except FileNotFoundError:
                 if read_checkpoint(self._files) == now:
                     raise self._files.damaged(file, "it is missing") from None
+
         # It was removed meanwhile, which an undo file and the log have.
         return checked.note_wrong(file, database, [1])
 
@@ -219,6 +230,7 @@ class MemberHistory:
                 if undo not in self._files.names():  # the member deletes that first
                     raise
                 raise self._files.damaged(f"{HISTORY}/{file}", "it is missing") from None
+
         checked.builder.flush()  # or a pending smaller size could truncate the restored pages
         for each in pages:
             if isinstance(each, LostPages):
@@ -228,7 +240,7 @@ class MemberHistory:
         return CheckpointRecord.of(meta["mark"])
 
     def _limit(self) -> str:
-        """Return why the member has deleted older files; "" if it has recorded no reason."""
+        """Return why the member has deleted older files, or "" if it has recorded no reason."""
         with suppress(FileNotFoundError), self._skip_damage():
             return str(read_packed(self._files, f"{HISTORY}/{LIMIT}").meta["why"])
         return ""
@@ -242,7 +254,7 @@ class MemberHistory:
     def check(self) -> int:
         """Read all that any restore needs; return the number of the member's files.
 
-        FileDamaged for the first file that is damaged or missing.
+        Raises FileDamaged for the first file that is damaged or missing.
         """
         with self._reading():
             self._period(NEWEST)
@@ -251,17 +263,24 @@ class MemberHistory:
                 for checkpoint, since in self._states(checked):
                     if since == checkpoint.at:
                         checked.check(checkpoint.file_numbers)
+
             for first, last, _ in all_segments(self._files.names()).closed:
                 with suppress(LogCut):
                     self._read_segment(first, last)
+
             if self.damage:
                 raise self.damage[0]
             return sum(bool(_NEEDED.fullmatch(name)) for name in self._files.names())
 
     def _read_segment(self, first: int, last: int) -> list[Transaction]:
-        """Return the transactions of a closed segment; FileDamaged or LogCut."""
-        reader, result = LogReader(self._files, checksum), list[Transaction]()
-        done, before = first - 1, -1
+        """Return the transactions of a closed segment.
+
+        Raises FileDamaged if it is damaged, and LogCut if the log no longer has it.
+        """
+        reader = LogReader(self._files, checksum)
+        result = list[Transaction]()
+        done = first - 1
+        before = -1
         while before < done < last:
             before = done
             done, transactions = reader.read(done, last, NEWEST)
@@ -285,11 +304,13 @@ class MemberHistory:
         timeline, last_at, notable = self._scan()
         names = self._files.names()
         first_at = self._first_state(names)
+
         for match in filter(None, map(_LANDMARKS.fullmatch, sorted(names, reverse=True))):
             if len(notable) >= limit:
                 break
             # The segment may have been in the log just now.
             notable = list(dict.fromkeys([*notable, *self._landmarks(match)]))
+
         self.damage += self._lost_files()
         return Period(first_at, max(first_at, last_at), notable, timeline, self._limit())
 
@@ -304,9 +325,11 @@ class MemberHistory:
     def _scan(self) -> tuple[Timeline, int, list[Landmark]]:
         """Scan the log after the history; return all jumps, the last timestamp and landmarks."""
         for _ in range(_ATTEMPTS):
-            names, known = self._files.names(), None
+            names = self._files.names()
+            known = None
             with suppress(FileNotFoundError), self._skip_damage():
                 known = read_packed(self._files, f"{HISTORY}/{CLOCK}")
+
             closed = all_segments(names).closed
             kept = [each.last for each in closed if each.name.startswith(HISTORY)]
             # Without the file of jumps, the kept log has them.
@@ -322,7 +345,9 @@ class MemberHistory:
         jumps, tick = clock_of(known)
         if known.last < last:  # an earlier release has kept the log since then
             tick = Tick()
-        log, notable = LogScan(self._files, last), list[Landmark]()
+
+        log = LogScan(self._files, last)
+        notable = list[Landmark]()
         while True:
             with self._skip_damage():
                 for transactions in log:
@@ -339,6 +364,7 @@ class MemberHistory:
         with self._skip_damage():
             if (first := self._first_transaction()) and first.at:
                 return first.at
+
         state = read_checkpoint(self._files)
         for undo in reversed(self._undo_chain(state, names)):
             with suppress(FileNotFoundError), self._skip_damage():
@@ -360,7 +386,9 @@ class MemberHistory:
 
     def _undo_chain(self, state: CheckpointRecord, names: Mapping[str, int]) -> list[_UndoFile]:
         """Return the undo files from `state` back to the start of the log, newest first."""
-        entry, first, chain = state.begun, self._first_entry(names), []
+        entry = state.begun
+        first = self._first_entry(names)
+        chain = []
         for undo in sorted(_undo_files(names), reverse=True):
             if undo.last == entry and undo.first + 1 >= first:
                 chain.append(undo)
@@ -399,7 +427,8 @@ def _undo_files(names: Mapping[str, int]) -> list[_UndoFile]:
 
 def _gaps(names: Mapping[str, int]) -> tuple[set[tuple[int, int]], set[tuple[int, int]]]:
     """Return the first and last entry of each gap in the undo files, and of each in the log."""
-    undos, log = pairwise(sorted(_undo_files(names))), pairwise(all_segments(names).closed)
+    undos = pairwise(sorted(_undo_files(names)))
+    log = pairwise(all_segments(names).closed)
     return (
         {(one.last, other.first) for one, other in undos if one.last < other.first},
         {(one.last + 1, other.first - 1) for one, other in log if one.last + 1 < other.first},

@@ -45,7 +45,8 @@ class _Search:
         """Count the stops from the start of one generation up to the start of a later one."""
         if first == last:
             return
-        begin, end = self._generations[first].start, self._generations[last].start
+        begin = self._generations[first].start
+        end = self._generations[last].start
         if end and not self._is_retained(end.at):
             return
 

@@ -45,14 +45,15 @@ MAX_PASSED = 16  #: damaged objects in one attempt
 LIST_BATCH = 5000  #: names; a folder is read as a whole to find them
 INTERVAL = 1.0  #: seconds between checks whether merging is due
 BACKLOG_PAUSE = 0.05  #: seconds between two merged segments
-MIN_RETRY_DELAY, MAX_RETRY_DELAY = 2.0, 3600.0  #: seconds after a failure; they double each time
+MIN_RETRY_DELAY = 2.0  #: seconds after a failure; they double each time
+MAX_RETRY_DELAY = 3600.0  #: seconds
 
 
 class Merger:
     """Merges the generation that the member writes, in a thread of its own."""
 
     def __init__(self, settings: Settings, position: Callable[[], Position | None]) -> None:
-        """`position` returns the writer's position; None while this member is not archiving."""
+        """`position` returns the writer's position, or None while this member is not archiving."""
         self._settings = settings
         self._position = position
         self._watch = StoreWatch()
@@ -60,6 +61,7 @@ class Merger:
         self._due = 0  # the writer's count of segments at which there may be enough to merge
         self._retry_delay = MIN_RETRY_DELAY
         self._had_turn = threading.Event()
+
         # No warning: nothing is lost without merging, and a store may forbid deleting.
         self._task = PeriodicTask(
             "merger",
@@ -74,7 +76,10 @@ class Merger:
         self._task.start(INTERVAL)
 
     def loss(self, position: Position) -> str:
-        """Say which lost or damaged segment the state at `position` needs; "" if none was met."""
+        """Say which lost or damaged segment the state at `position` needs.
+
+        Returns "" if merging has met none.
+        """
         current = self._current
         return current[1].loss if current and current[0] == position.key else ""
 
@@ -132,7 +137,7 @@ class GenerationMerger:
         self._listed: dict[str, dict[str, int]] = {}  # the rest of the last listing of each kind
 
     def merge_next(self) -> bool:
-        """Replace the oldest small segments by a merged one; False if there are too few.
+        """Replace the oldest small segments by a merged one. Return False if there are too few.
 
         Raises ArchiveError if the store fails. Until the store has deleted the replaced segments,
         no more are merged. Merging also ends at a `loss`, so that the next leader meets it too.
@@ -146,7 +151,10 @@ class GenerationMerger:
         return True
 
     def _merge(self, names: list[str]) -> bool:
-        """Merge from the first name on, or complete that; False if it has only passed damage."""
+        """Merge from the first name on, or complete an earlier attempt to do so.
+
+        Returns False if it has only skipped a damaged object.
+        """
         first = index_of(names[0])
         name = found = self._archive.merged_into(self._generation, first)
         if not found:
@@ -188,7 +196,7 @@ class GenerationMerger:
             self.loss = error.message
 
     def _store(self, names: list[str]) -> bool:
-        """Store a merged segment; False if the first of these segments cannot be merged."""
+        """Store a merged segment. Returns False if the first of these segments cannot be merged."""
         parts = self._read_consecutive(names)
         # If another leader has merged them meanwhile, a deposed one may have reused the names.
         if parts and not self._archive.merged_into(self._generation, parts[0].first):
@@ -197,7 +205,10 @@ class GenerationMerger:
         return bool(parts)
 
     def _oldest_small(self) -> list[str]:
-        """Return the names of the next small segments, and of one more; [] if there are too few."""
+        """Return the names of the next small segments, and of one more.
+
+        The list is empty if there are too few.
+        """
         if self._next is None:
             # The leader that stored the last merged segment may not have removed its parts.
             merged = self._archive.merged_names(self._generation)
@@ -210,6 +221,7 @@ class GenerationMerger:
             self.lacking = max(count - len(sizes), 0)
             if self.lacking:
                 return []
+
             names = list(sizes)
             if 0 < self._expected < index_of(names[0]):
                 self._check_entries(self._expected, index_of(names[0]))
@@ -217,7 +229,8 @@ class GenerationMerger:
 
             is_small = [size <= MAX_SMALL for size in sizes.values()]
             if is_small[0]:
-                return names[: [*is_small[:MAX_SEGMENTS], False].index(False) + 1]
+                small_count = [*is_small[:MAX_SEGMENTS], False].index(False)
+                return names[: small_count + 1]
             last_large = names[[*is_small, True].index(True) - 1]
             self._next = index_of(last_large) + 1
 
@@ -236,6 +249,7 @@ class GenerationMerger:
         archive = self._archive
         size = 0
         parts: list[PackedSegment] = []
+
         # They are decompressed one by one, since a small object may have many pages.
         fetched = prefetch(lambda name: archive.store.read(name) or b"", names[:-1])
         for name, following, stored in zip(names, names[1:], fetched, strict=False):
@@ -250,12 +264,16 @@ class GenerationMerger:
         return parts
 
     def _remove_replaced(self, name: str) -> None:
-        """Read a merged segment back, and remove what it replaces; FileDamaged if it is damaged."""
+        """Read a merged segment back, and remove what it replaces.
+
+        Raises FileDamaged if the merged segment is damaged.
+        """
         archive = self._archive
         number = self._generation
         merged = decode_segment(name, archive.get(name))
         if landmarks := Landmark.of(merged.transactions):
             archive.put_landmarks(name, landmarks)
+            # Read them back too, before the landmarks that they replace are removed.
             archive.get(landmarks_name(name))
 
         generation = Generation(archive, number)
@@ -333,6 +351,7 @@ def _needless_jumps(merged: PackedSegment, generation: Generation) -> list[Jump]
     start = generation.start
     if start is None:
         return []
+
     since = max(start.at, merged.transactions[0].at)
     restarts = [each for each in jumps[:-MAX_JUMPS] if each.at >= since]
     return sorted(restarts, key=lambda each: each.step)[:-1]

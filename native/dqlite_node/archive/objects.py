@@ -150,7 +150,8 @@ class Term(NamedTuple):
     def of(cls, values: list[Any]) -> Term:
         """Rebuild it from its JSON; later releases may add values."""
         number, (members, founder), start, previous, *rest = values
-        cluster, addresses = Cluster(tuple(members), founder), tuple(rest[0] if rest else ())
+        cluster = Cluster(tuple(members), founder)
+        addresses = tuple(rest[0] if rest else ())
         return cls(number, cluster, Start(*start), Previous(*previous), addresses, *rest[1:2])
 
 
@@ -205,7 +206,8 @@ class Objects:
         `wrap` returns what gets the requests to a store, also to that of a branch.
         """
         self.location = location
-        self.key_file, self._timeout = key_file, timeout
+        self.key_file = key_file
+        self._timeout = timeout
         self.codec = Codec(key_file)
         self._wrap = wrap
         self._unwrapped = open_store(location, timeout)
@@ -224,17 +226,23 @@ class Objects:
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
-        """Store an object, in chunks; return the bytes that it takes, 0 if the name exists."""
+        """Store an object, given in chunks.
+
+        Returns the bytes that it takes, or 0 if the name exists.
+        """
         stored = self.codec.encode(name, content)
         return len(stored) if self.store.create(name, stored) else 0
 
     def find(self, name: str) -> bytes | None:
-        """Return an object, or None if there is none; FileDamaged if it fails its checksum."""
+        """Return an object, or None if there is none.
+
+        Raises FileDamaged if it fails its checksum.
+        """
         stored = self.store.read(name)
         return None if stored is None else self.codec.decode(name, stored)
 
     def get(self, name: str) -> bytes:
-        """Return an object; FileDamaged if it is missing, or fails its checksum."""
+        """Return an object. Raises FileDamaged if it is missing, or fails its checksum."""
         content = self.find(name)
         if content is None:
             raise self.missing(name)
@@ -272,10 +280,9 @@ class Objects:
         `generation/N` is the oldest object, and so the first that a lifecycle rule deletes.
         """
         numbers = set(map(index_of, self.names("generation/")))
+        kinds = ("log", "base", "checksums")
         for each in set(self.generation_folders()) - numbers:
-            if any(
-                self.names(f"{each:06}/{kind}/", "", 1) for kind in ("log", "base", "checksums")
-            ):
+            if any(self.names(f"{each:06}/{kind}/", "", 1) for kind in kinds):
                 numbers.add(each)
         return sorted(numbers)
 
@@ -296,7 +303,8 @@ class Objects:
         earliest = index_of(unmerged[0]) if unmerged and index_of(unmerged[0]) <= index else 0
         merged = [each for each in self.merged_names(generation, earliest) if each not in damaged]
 
-        names, merged_until = [], 0
+        names = []
+        merged_until = 0
         for name in sorted([*merged, *unmerged], key=index_of):  # a merged one first, if equal
             if is_merged(name) and last_of(name) > merged_until:
                 names.append(name)
@@ -306,7 +314,8 @@ class Objects:
         return from_entry(names, index)[:limit]
 
     def _unmerged_names(self, generation: int, index: int, limit: int | None) -> list[str]:
-        prefix, back = f"{generation:06}/log/", SEARCH_WINDOW
+        prefix = f"{generation:06}/log/"
+        back = SEARCH_WINDOW
         while True:
             count = None if limit is None else back + limit
             names = self.names(prefix, segment_name(generation, max(index - back, 0)), count)
@@ -320,7 +329,7 @@ class Objects:
         return self.names(prefix, f"{prefix}{index:016}", limit)
 
     def merged_into(self, generation: int, index: int) -> str:
-        """Return the name of a merged segment that has entry `index`; "" if there is none."""
+        """Return the name of a merged segment that has entry `index`, or "" if there is none."""
         names = self.merged_names(generation, index)
         return next((each for each in names if index_of(each) <= index), "")
 
@@ -338,11 +347,11 @@ class Objects:
             self.store.create(SECURED, b"")
 
     def owner(self, generation: int) -> int:
-        """Return the member to whose cluster a generation was assigned; 0 if there is none."""
+        """Return the member to whose cluster a generation was assigned, or 0 if there is none."""
         return self.number(owner_name(generation))
 
     def number(self, name: str, if_damaged: int = 0) -> int:
-        """Return the number in an object; 0 if it is missing."""
+        """Return the number in an object, or 0 if it is missing."""
         try:
             return int(self.find(name) or 0)
         except FileDamaged:
@@ -362,7 +371,7 @@ class Objects:
             self._unwrapped.keep_user(name, like)
 
     def begin(self, generation: int, start: Start) -> bool:
-        """Begin a generation; False if somebody else has."""
+        """Begin a generation. Returns False if it has been begun already."""
         return bool(self._put_json(f"generation/{generation:06}", start))
 
     def put_term(self, generation: int, term: Term) -> None:
@@ -441,7 +450,7 @@ def from_entry(names: list[str], index: int) -> list[str]:
 
 
 def decode_segment(name: str, content: bytes) -> PackedSegment:
-    """Read the content of a segment; FileDamaged if it belongs under another name."""
+    """Read the content of a segment. Raises FileDamaged if it belongs under another name."""
     segment = PackedSegment.decode(content)
     if segment.first != index_of(name) or (is_merged(name) and segment.last != last_of(name)):
         entries = f"{segment.first} to {segment.last}"
@@ -457,6 +466,7 @@ def prefetch(fetch: Callable[[str], bytes], names: Iterable[str]) -> Iterator[by
     pending: deque[Future[bytes]] = deque()
     count = 1
     pool = ThreadPoolExecutor(PREFETCH_COUNT)
+
     try:
         for name in names:
             pending.append(pool.submit(fetch, name))

@@ -20,7 +20,7 @@ class RestoreFiles:
         self._open: tuple[Path, BinaryIO] | None = None
 
     def open_sink(self, database: str) -> _PagedFile | None:
-        """Make an empty file for a database; None if it is not wanted."""
+        """Make an empty file for a database. Returns None if the database is not wanted."""
         if not self._is_wanted(database):
             return None
         path = self.paths[database] = self.path / f"{next(self._numbers)}.part"

@@ -44,7 +44,8 @@ class Peers:
 
     def cluster(self) -> Cluster:
         """Return the cluster's identity."""
-        ids, origin = {self._own_id(), *(each.id for each in self._members())} - {0}, self.origin()
+        ids = {self._own_id(), *(each.id for each in self._members())} - {0}
+        origin = self.origin()
         return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
 
     def addresses(self) -> tuple[str, ...]:
@@ -63,6 +64,7 @@ class Peers:
         """Whether the members of a record were this cluster's, and have all been replaced since."""
         if not set(self.cluster().members).isdisjoint(term.cluster.members):
             return False
+
         own = self._member_list.connect(
             MEMBERS_DATABASE, self._settings.address, connect_timeout=ANSWER_TIMEOUT
         )
@@ -74,7 +76,10 @@ class Peers:
         return any(int(each) in term.cluster.members and at in term.addresses for each, at in rows)
 
     def leader_of(self, term: Term) -> str:
-        """Return where the cluster of a record still runs beside this one; "" if it is not seen."""
+        """Return where the cluster of a record still runs beside this one.
+
+        Returns "" if it is not seen.
+        """
         own = (self._own_id(), self._settings.address)
 
         def ask(address: str) -> str:
@@ -92,15 +97,16 @@ class Peers:
     def checksums(self) -> tuple[int, dict[str, int]]:
         """Return a recent entry, and the checksum of each database at it.
 
-        A member with a damaged file gives wrong ones, and so does a copy of it. So ArchiveError
-        unless most of the voters that answer have the same, counted as in a comparison of copies:
-        a standby has no vote, but a single voter cannot outvote it. Nor does a dispute end because
-        the other side has stopped.
+        A member with a damaged file gives wrong ones, and so does a copy of it. So this raises
+        ArchiveError unless most of the voters that answer have the same, counted as in a comparison
+        of copies: a standby has no vote, but a single voter cannot outvote it. Nor does a dispute
+        end because the other side has stopped.
         """
         own = NodeInfo(self._own_id(), self._settings.address, Role.VOTER, False)
         members = [own, *(each for each in self._members() if each.id != own.id)]
         client = self._client()
         entry, sums = client.checksums(members, CHECKSUMS_TIMEOUT)
+
         voters = [e.address for e in members if e.role == Role.VOTER and e.address in sums]
         profile = cache(client.profile)
         verdict = judge(entry, sums, voters, {}, lambda at, name: profile(at).has_say(name))
@@ -122,10 +128,12 @@ class Peers:
 
         A member that has stalled, or is cut off, does not know yet that it was replaced.
         """
-        address, votes = self._settings.address, 0
+        address = self._settings.address
+        votes = 0
         voters = [each.address for each in self._members() if each.role == Role.VOTER]
         if len(voters) <= 1:
             return
+
         client = self._client()
         for voter in voters:
             with suppress(Error):
@@ -137,21 +145,25 @@ class Peers:
     def read(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
         """Like `LogReader.read`, but fall back on other members if the local log fails.
 
-        Others give only what is committed. LogCut if no member has the next entry; ArchiveError,
-        for `PEER_TIMEOUT`, while a member that may have it is down or behind.
+        Others give only what is committed. Raises LogCut if no member has the next entry. While a
+        member that may have it is down or behind, raises ArchiveError instead, for `PEER_TIMEOUT`.
         """
         try:
             return self._local.read(after, until, limit)
         except (LogCut, FileDamaged) as error:
             problem = error
-        address, absent = self._settings.address, ""
+
+        address = self._settings.address
+        absent = ""
         for member in (each for each in self._members() if not same(each.address, address)):
             try:
                 return self._read_at(member, after, until, limit)
             except (LogCut, FileDamaged, NotSupportedError):
                 continue
             except (Error, OSError):
-                absent = absent if member.role == Role.SPARE else member.address
+                if member.role != Role.SPARE:
+                    absent = member.address
+
         if absent and self._awaited[0] != after:
             self._awaited = after, time.monotonic() + PEER_TIMEOUT
         if absent and time.monotonic() < self._awaited[1]:
@@ -165,6 +177,7 @@ class Peers:
         state = client.inspect(member.address)
         if state.id != member.id:
             raise LogCut(f"another member has the address {member.address} by now")
+
         log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
         last, transactions = log.read(after, min(until, state.entries), limit)
         if last == after:

@@ -50,7 +50,8 @@ class Archive(Objects):
     ) -> None:
         """See `Objects`; `location` may also name a branch."""
         parent, branch = split_location(location)
-        self._parent, self._name = parent, branch
+        self._parent = parent
+        self._name = branch
         super().__init__(parent if branch == MAIN else location, key_file, timeout)
 
     def restore(self, until: int, builder: Builder) -> None:
@@ -85,13 +86,14 @@ class Archive(Objects):
                 _Target(generation, later[::-1], timestamp).restore(builder)
                 return
             later.append(generation)
+
         raise ArchiveError(
             f"the archive {self.location} does not reach back so far",
             hint=_nearest(None, _first_of(later[::-1])),
         )
 
     def _forks(self) -> tuple[list[Branch], dict[int, Branch]]:
-        """Return all branches, and `kept_branches`; none if the location names a branch."""
+        """Return all branches, and `kept_branches`, or none if the location names a branch."""
         others = [] if self._name else branches(self)
         return others, kept_branches(self, others)
 
@@ -102,6 +104,7 @@ class Archive(Objects):
         """Raise ArchiveError for a closed branch: it does not get the newest commits."""
         if self._name in ("", MAIN) or self.store.read("closed") is None:
             return
+
         hint = f"for the newest commits, restore {shell_words(self._parent)}"
         if (last := Generation.newest(self)) and last.end:
             end = shell_words(show_stamp(last.timeline, last.end))
@@ -173,11 +176,12 @@ class Archive(Objects):
     def check(self) -> int:
         """Read and restore everything, without writing it; return the number of objects.
 
-        ArchiveError for the first problem.
+        Raises ArchiveError for the first problem.
         """
         others, kept = self._forks()
         if undecided(others, kept):
             raise self._forked(others)
+
         count = 0
         later, remaining = _split_empty(self._parts(kept))
         for generation, _, _ in remaining:
@@ -215,10 +219,11 @@ def _period(part: Part, before: Generation | None, limit: int) -> Period | None:
 
     notable: list[Landmark] = []
     begun_at = max(generation.begun_at, part.first)  # the parts before have what is older
-    for batch in generation.landmarks() if limit > 0 else ():
-        notable += [each for each in batch if begun_at <= each.at <= part.last]
-        if len(notable) >= limit:
-            break
+    if limit > 0:
+        for batch in generation.landmarks():
+            notable += [each for each in batch if begun_at <= each.at <= part.last]
+            if len(notable) >= limit:
+                break
 
     cause = ""
     if before is not None and _follows_gap(generation, before):
@@ -251,11 +256,13 @@ class _Target:
                     _log.warning("%s; the restore did without it", message)
                 self._warn_after_the_end(builder)
                 return
+
         raise self.refusal(self._failures[0] if self._failures else self.no_base_error())
 
     def _warn_after_the_end(self, builder: Builder) -> None:
         """Warn if an explicit target time is later than all that the cluster has archived."""
-        generation, following = self._generation, next(iter(self._later), None)
+        generation = self._generation
+        following = next(iter(self._later), None)
         end = max(generation.end, generation.first_at or 0, builder.reached.at)
         previous = _recorded_end(generation, following) if following else Previous()
         if max(end, previous.gap) < self._until < NEWEST and not previous.is_same_log:
@@ -278,6 +285,7 @@ class _Target:
                 self._failures.append(error)
                 if generation is self._generation:
                     self.reached = max(self.reached, replay.reached)
+
                 mismatches += isinstance(error, Mismatch)
                 # Older bases need the same segment; and if two differ, neither is the cause.
                 is_final = mismatches > 1 or (isinstance(error, FileDamaged) and replay.is_loaded)
@@ -289,22 +297,34 @@ class _Target:
 
     def _generations(self) -> Iterator[Generation]:
         """Yield the generation, and its neighbours if they have the same log at that time."""
-        own, before = self._generation, _predecessor(self._generation)
+        own = self._generation
+        before = _predecessor(self._generation)
         yield own
-        if own.term and before and before.term and own.term.cluster.is_same(before.term.cluster):
-            yield from [before] if self._until <= before.end else []
-        for following in self._later[:1]:
-            if _recorded_end(own, following).is_same_log:
-                yield from [following] if self._until <= following.end else []
+
+        if (
+            own.term
+            and before
+            and before.term
+            and own.term.cluster.is_same(before.term.cluster)
+            and self._until <= before.end
+        ):
+            yield before
+
+        if self._later:
+            following = self._later[0]
+            if _recorded_end(own, following).is_same_log and self._until <= following.end:
+                yield following
 
     def _gap_error(self) -> ArchiveError | None:
         """Return an error if transactions between the generation's end and the target are lost."""
         generation = self._generation
         if not self._later or self._until <= generation.end or not generation.usable_bases:
             return None
+
         following = self._later[0]
         if (error := _lost_end(generation, following)) is not None:
             return error
+
         complete = _recorded_end(generation, following).gap
         if _follows_gap(following, generation) and self._until > complete:
             location = generation.contents.location
@@ -322,6 +342,7 @@ class _Target:
         location = generation.contents.location
         for error in generation.damage.values():
             return error
+
         if generation.usable_bases:
             return ArchiveError(
                 f"the archive {location} does not reach back so far in generation"
@@ -334,6 +355,7 @@ class _Target:
             )
         if generation.bases:
             return _missing_error(generation, generation.bases[0])
+
         return ArchiveError(
             f"the archive {location} lacks a copy of the databases for this time, in"
             f" {generation.number:06}/base",
@@ -342,11 +364,16 @@ class _Target:
 
     def refusal(self, error: ArchiveError) -> ArchiveError:
         """Return `error` with the nearest usable restore points."""
-        generation, until, reached = self._generation, self._until, self.reached
-        bases, first = generation.usable_bases, generation.first_at
+        generation = self._generation
+        until = self._until
+        reached = self.reached
+        bases = generation.usable_bases
+        first = generation.first_at
+
         before = (generation, reached) if first is not None and first <= reached else None
         intact = (each for each in bases if each.at > until and _has_segments(generation, each))
         after = next(((generation, each.at) for each in intact), None) or _first_of(self._later)
+
         hints = [error.hint, _nearest(before or _last_before(generation), after)]
         if isinstance(error, Mismatch):
             hints.append("--no-verify restores this point in time anyway")
@@ -370,7 +397,8 @@ def _check_live(generation: Generation, later: list[Generation]) -> int:
 
 def _oldest(generation: Generation) -> tuple[list[str], list[int]]:
     """Return the first base and the first entry. Retention changes them, but merging does not."""
-    archive, number = generation.contents, generation.number
+    archive = generation.contents
+    number = generation.number
     segments = archive.segment_names(number, 0, 1)
     return archive.names(f"{number:06}/base/", "", 1), [*map(index_of, segments)]
 
@@ -383,6 +411,7 @@ def _check(generation: Generation, later: list[Generation]) -> None:
     if not bases and (not later or needs_none or generation.damage):
         target = _Target(generation, later, NEWEST)
         raise target.refusal(target.no_base_error())
+
     for base, until in zip(bases, [*(each.at for each in bases[1:]), NEWEST], strict=False):
         with _dry_run_builder(generation) as builder:
             replay = Replay(generation, base, builder)
@@ -395,14 +424,18 @@ def _check(generation: Generation, later: list[Generation]) -> None:
                 target = _Target(generation, later, replay.reached + 1)
                 target.reached = replay.reached
                 raise target.refusal(error) from None
-    for base in (each for each in generation.bases[:1] if each not in bases):
-        raise _missing_error(generation, base)
+
+    if generation.bases and generation.bases[0] not in bases:
+        raise _missing_error(generation, generation.bases[0])
+
+    # Reading the remaining objects adds their errors to `generation.damage`.
     kinds = ("term", "log", "landmarks", "merged", "merged-landmarks", "checksums")
     rest = (each for kind in kinds for each in generation.names(kind))
     for _ in generation.read_all([each for each in rest if each not in generation.intact]):
         pass
     for damage in generation.damage.values():
         raise damage
+
     if bases and later and (lost := _lost_end(generation, later[0])):
         raise lost
 
@@ -440,7 +473,8 @@ def _predecessor(generation: Generation) -> Generation | None:
 
 
 def _has_new_owner(generation: Generation, before: Generation) -> bool:
-    own, earlier = generation.term, before.term
+    own = generation.term
+    earlier = before.term
     if own is None or earlier is None or own.previous.is_same_log:
         return False
     is_assigned = generation.contents.owner(generation.number) in own.cluster.ids
@@ -457,7 +491,10 @@ def _follows_gap(generation: Generation, before: Generation) -> bool:
 
 
 def _recorded_end(generation: Generation, following: Generation) -> Previous:
-    """Return what the next generation records of one; nothing if that is in another branch."""
+    """Return what the next generation records of one.
+
+    The record is empty if the next generation is in another branch.
+    """
     is_same_branch = following.contents is generation.contents
     return following.term.previous if following.term and is_same_branch else Previous()
 
@@ -466,8 +503,17 @@ def _lost_end(generation: Generation, following: Generation) -> FileDamaged | No
     """Return the error if a generation no longer reaches as far as when the next one began."""
     if _recorded_end(generation, following).end <= generation.end:
         return None
-    tail, start = generation.tail.segment, generation.start
-    name = segment_name(generation.number, tail.last + 1 if tail else start.first if start else 1)
+
+    tail = generation.tail.segment
+    start = generation.start
+    if tail:
+        first = tail.last + 1
+    elif start:
+        first = start.first
+    else:
+        first = 1
+
+    name = segment_name(generation.number, first)
     return generation.damage.get(name) or generation.contents.missing(name)
 
 

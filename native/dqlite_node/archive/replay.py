@@ -45,16 +45,22 @@ class Replay:
 
     @property
     def reached(self) -> int:
-        """The last timestamp before a failure that can be restored this way; 0 if there is none."""
+        """The last timestamp before a failure that can be restored this way, or 0."""
         at = self._compared.at if self._mismatch else self._seen
         return at if at >= self._base.at else 0
 
     def run(self, until: int) -> None:
-        """Replay to the timestamp `until`, without `finish`. Raises FileDamaged or `Mismatch`."""
+        """Replay to the timestamp `until`, without calling `Builder.finish`.
+
+        Raises FileDamaged if a needed object is damaged or missing, and `Mismatch` if the result
+        differs from the members' checksums.
+        """
         builder = self._builder
         builder.restart(has_checksums=builder.verifies)
         self._load()
-        self.is_loaded, self._seen = True, self._base.transaction_at
+        self.is_loaded = True
+        self._seen = self._base.transaction_at
+
         with closing(self._transactions()) as transactions:
             try:
                 has_more = not builder.apply(transactions, until)
@@ -62,11 +68,13 @@ class Replay:
                 if self._seen < until:  # else the next transaction is later in any case
                     raise
                 has_more = False
+
             is_proven = self._compared.entry >= builder.reached.entry or self._mismatch
             if has_more and builder.verifies and not is_proven:
                 self._verify_ahead(transactions)
         if self._mismatch is not None:
             raise self._mismatch
+
         builder.compared = self._compared.entry
         if not builder.verifies:
             builder.unverified = "it was not compared with the members' checksums"
@@ -82,14 +90,17 @@ class Replay:
         return "the archive has no checksums of the members near this time"
 
     def _load(self) -> None:
-        base, builder = self._base, self._builder
+        base = self._base
+        builder = self._builder
         folder = f"{self._generation.number:06}/data/{base.folder}"
-        chunks = [
-            (sink, f"{folder}/{file_no}-{number:06}")
-            for file_no, database in enumerate(base.databases)
-            if (sink := builder.sink(database)) is not None
-            for number in range(base.chunks[file_no])
-        ]
+
+        chunks = []
+        for file_no, database in enumerate(base.databases):
+            sink = builder.sink(database)
+            if sink is not None:
+                for number in range(base.chunks[file_no]):
+                    chunks.append((sink, f"{folder}/{file_no}-{number:06}"))
+
         contents = prefetch(self._generation.get, (name for _, name in chunks))
         for (sink, _), content in zip(chunks, contents, strict=True):
             sink.write(content)
@@ -97,10 +108,12 @@ class Replay:
 
     def _transactions(self) -> Generator[Transaction]:
         """Yield the transactions after the base backup, comparing checksums along the way."""
-        generation, base = self._generation, self._base
+        generation = self._generation
+        base = self._base
         names = generation.names("checksums", base.transaction) if self._builder.verifies else []
         stored = zip(names, prefetch(generation.get_or_empty, names), strict=True)
         name, content = next(stored, ("", b""))
+
         for segment in generation.segments(base.index):
             for each in segment.transactions:
                 while name and index_of(name) < each.entry:
@@ -110,15 +123,18 @@ class Replay:
                     self._later = [each]
                     yield each
                     self._seen = max(self._seen, each.at)
+
             while name and index_of(name) <= segment.last:  # now: the next segment may fail
                 self._compare(name, content)
                 name, content = next(stored, ("", b""))
+
         for last in chain([(name, content)], stored):
             self._compare(*last)
 
     def _verify_ahead(self, transactions: Iterator[Transaction]) -> None:
         """Continue up to the next checksums without writing, if they are near."""
-        before, pages = self._comparisons, 0
+        before = self._comparisons
+        pages = 0
         with closing(self._builder.branch()) as self._builder, suppress(FileDamaged):
             for each in chain(self._later, transactions):
                 pages += len(each.pages)
@@ -130,13 +146,17 @@ class Replay:
         builder = self._builder
         if not content or builder.reached.at < self._base.at:  # some pages may be newer until then
             return
-        expected, actual = Checksums.of(content), builder.checksums()
+
+        expected = Checksums.of(content)
+        actual = builder.checksums()
         differing = {each for each in expected.databases if each not in builder.databases}
         for database, summed in actual.items():
             checksum = expected.databases.get(database)
             # Members leave out an empty database, which has one page.
-            if summed.pages > 1 if checksum is None else summed.checksum != checksum:
+            differs = summed.pages > 1 if checksum is None else summed.checksum != checksum
+            if differs:
                 differing.add(database)
+
         self._comparisons += 1
         self._mismatch = None
         if differing:

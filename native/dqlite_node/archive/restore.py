@@ -100,16 +100,19 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         is_member = "://" not in source and (has_log(folder) or (folder / INFO_FILE).exists())
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
+
     with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
         client.wait_for_serving_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
         kept.keep_only(each.address for each in members)
+
         leader = members[-1].address
         try:
             min_entry = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             min_entry = 0
+
         profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
         profiles[leader] = profile = client.profile(leader)
         yield [
@@ -134,7 +137,10 @@ class _RestoreClient(PeerClient):
 
 
 def _is_secured(cluster: Options, access: str) -> bool:
-    """`access`: as in the leader's profile. A private member is open even with secured data."""
+    """Whether a running cluster has secured data.
+
+    `access`: as in the leader's profile. A private member is open even with secured data.
+    """
     if cluster.dir is not None and is_secured(find_folder(Path(cluster.dir))):
         return True
     return access != "open" if access else cluster.uses_tls
@@ -146,6 +152,7 @@ def _directory_history(folder: Path) -> MemberHistory:
     with suppress(NodeError):  # a restore can do without that file
         if (own := read_identity(folder)) and own.role == Role.SPARE:
             warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
+
     files = LocalFiles(folder, check_not_mixed(folder))
     return MemberHistory(
         files, partial(cluster_ids, folder), warnings, is_secured=is_secured(folder)
@@ -194,7 +201,8 @@ def periods(source: Options | str, key_file: str | None = None, limit: int = 20)
 def check_all(source: Options | str, key_file: str | None = None) -> int:
     """Read all that `source` needs for any restore point; return the number of files or objects.
 
-    In a cluster, that of each voter and standby. ArchiveError for the first damage.
+    In a cluster, reads the files of each voter and standby. Raises ArchiveError for the first
+    damage.
     """
     count = 0
     with open_histories(source, key_file) as histories:
@@ -219,8 +227,10 @@ def restore_file(
     `until` may also be a `Stamp`. An existing file is replaced only when the new one is complete.
     `database` may be None if there is only one. `check`: run SQLite's integrity check. `verify`:
     False to accept a result that differs from the checksums in an archive. `source` and `key_file`:
-    see `open_histories`. ArchiveError if it does not reach so far, if it is damaged, or if a jump
-    of the clock has made the time ambiguous; DataError for a damaged database.
+    see `open_histories`.
+
+    Raises ArchiveError if `source` does not reach so far, if it is damaged, or if a jump of the
+    clock has made the time ambiguous. Raises DataError for a damaged database.
     """
 
     def is_wanted(name: str) -> bool:
@@ -261,6 +271,7 @@ def restore_member(
     if any(directory.glob("generation/" + "[0-9]" * 6)):
         problem = f"{directory} contains an archive, which a member's files would hide"
         raise ArchiveError(problem, hint="restore into another directory")
+
     with (
         restoring(directory, wants_subfolder=not address) as folder,
         open_histories(source, key_file) as histories,
@@ -280,6 +291,7 @@ def _restore_all(
     source = history.source()  # first, so that later commits do not count as omitted on purpose
     base = directory / BASE
     base.mkdir(mode=0o700, exist_ok=True)
+
     # The next member's history has to begin without the files of a failed attempt.
     with tempfile.TemporaryDirectory(dir=base) as folder:
         with closing(RestoreFiles(Path(folder))) as files:
@@ -289,14 +301,17 @@ def _restore_all(
             _write_sums(files.paths[name].rename(base / str(number)))
     if not set(names) - {MEMBERS_DATABASE}:
         raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
+
     identity = Identity(generate_id(), address, int(Role.VOTER))
     last = max(builder.reached.entry, 1)
     listed = encode_members([NodeInfo(identity.id, address, int(Role.VOTER), False)]).hex()
     record = CheckpointRecord(last, _FIRST_TERM, last, last, listed, tuple(names), *builder.reached)
     write_file(base / "mark", record.to_json())
+
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     origin = restored_origin(identity, own).with_sources(source)
     make_sole_member(directory, identity, _FIRST_TERM, origin)
+
     if USERS_DATABASE in names or history.is_secured():
         mark_secured(directory)
         note_change(directory)  # or its first start would take it for a directory of 0.2.0
@@ -305,6 +320,7 @@ def _restore_all(
             "users and passwords are those of that time, also if they were removed later: check"
             " `dqlite-py user list`"
         )
+
     size = sum((base / str(number)).stat().st_size for number in range(len(names)))
     return _restored(builder, size)
 
@@ -330,6 +346,7 @@ def _try_each(histories: list[History], call: Callable[[History], T]) -> T:
             raise
         except Error as error:
             problems.append(error)
+
     none = ArchiveError("the cluster has no member with a history")
     raise max(reversed(problems), key=_error_rank, default=none)
 
@@ -349,6 +366,7 @@ def _chosen(builder: Builder, database: str | None) -> str:
         return database or names[0]
     if not names:
         raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
+
     more = f" and {len(names) - _MAX_NAMED:,} more" if len(names) > _MAX_NAMED else ""
     listing = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
     if database is None:
@@ -371,6 +389,7 @@ def _restored(builder: Builder, size: int) -> Restored:
         _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
     if builder.unverified:
         _log.warning("the result cannot be verified: %s", builder.unverified)
+
     return Restored(builder.time, size, builder.reached.entry, _proof(builder), builder.writer)
 
 

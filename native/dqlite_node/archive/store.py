@@ -19,17 +19,18 @@ from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")
 #: No rights for others. The umask decides about the group, which several accounts may share.
-_FOLDER_MODE, _FILE_MODE = 0o770, 0o660
+_FOLDER_MODE = 0o770
+_FILE_MODE = 0o660
 
 
 class Store(Protocol):
     """An object store. Methods raise ArchiveError if it fails."""
 
     def create(self, name: str, content: bytes) -> bool:
-        """Create an object atomically; False, without a change, only if the name exists."""
+        """Create an object atomically. Returns False, without a change, only if the name exists."""
 
     def read(self, name: str) -> bytes | None:
-        """Return an object; None if there is none of this name."""
+        """Return an object, or None if there is none of this name."""
 
     def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """Return the names that begin with `prefix`, which ends in a slash, in order.
@@ -52,7 +53,7 @@ class FolderStore:
     """A folder, such as a mounted volume."""
 
     def __init__(self, folder: Path) -> None:
-        """ArchiveError if the folder does not exist: its volume may not be mounted."""
+        """Raises ArchiveError if the folder does not exist: its volume may not be mounted."""
         self._folder = folder
         self._check()
 
@@ -68,6 +69,7 @@ class FolderStore:
         self._check()
         path = self._folder / name
         new = path.with_name(f"{HIDDEN}{path.name}.{secrets.token_hex(8)}")
+
         try:
             for folder in reversed(Path(name).parents[:-1]):
                 (self._folder / folder).mkdir(_FOLDER_MODE, exist_ok=True)
@@ -75,6 +77,8 @@ class FolderStore:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
+
+            # Unlike a rename, a link fails if the name exists.
             os.link(new, path)
             for folder in Path(name).parents:  # any of them may be new
                 sync(self._folder / folder)
@@ -111,7 +115,8 @@ class FolderStore:
             for entry in entries:
                 name = prefix + entry.name
                 if entry.is_dir():
-                    yield from () if entry.is_symlink() else self._walk(f"{name}/", after)
+                    if not entry.is_symlink():
+                        yield from self._walk(f"{name}/", after)
                 elif name > after and not is_hidden(name):
                     yield name
 
@@ -148,6 +153,7 @@ class FolderStore:
                     sync(folder)
         except OSError as error:
             raise self._failure(error) from error
+
         for folder in folders:
             self._remove_empty(folder)
 
@@ -185,10 +191,10 @@ def check_location(location: str) -> None:
 
 
 def open_store(location: str, timeout: float | None = None) -> Store:
-    """Open a folder, or a bucket such as `s3://bucket/folder`; ArchiveError if that is impossible.
+    """Open a folder, or a bucket such as `s3://bucket/folder`.
 
-    The same if the package `obstore` is missing, which buckets need. `timeout`: seconds for which
-    a bucket's server may be silent.
+    `timeout`: seconds for which a bucket's server may be silent. Raises ArchiveError if the store
+    cannot be opened, or if the package `obstore` is missing, which buckets need.
     """
     check_location(location)
     if "://" not in location:

@@ -28,7 +28,10 @@ class StoreWatch:
         self._sent_by = 0.0  # when the slowest link has sent the running upload (monotonic)
 
     def open(self, settings: Settings) -> Objects:
-        """Open a member's archive, so that its answers are noted; ArchiveError if that fails."""
+        """Open a member's archive, so that its answers are noted.
+
+        Raises ArchiveError if the store cannot be opened, or the key cannot be used.
+        """
         return Objects(
             str(settings.archive),
             settings.archive_key,
@@ -57,10 +60,11 @@ class StoreWatch:
         keep_alive: Callable[[], None],
         gives_up: Callable[[], bool] = lambda: False,
     ) -> bool:
-        """Wait for the job; False if the store is silent for `STALL_TIMEOUT`, or if `gives_up`.
+        """Wait for the job.
 
         A silence costs that time only once. `is_done` may block for the seconds that it gets.
         `keep_alive` is called several times a second, to restart the time limits of the stop.
+        Returns False if the store is silent for `STALL_TIMEOUT`, or if `gives_up` returns True.
         """
         began = time.monotonic()
         while True:
