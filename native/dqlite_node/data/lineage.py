@@ -28,7 +28,9 @@ from dqlite_node.data.history.log_scan import LogScan
 from dqlite_node.data.log.reader import Files
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-RECOVERED, RESTORED, MOVED = "recovered", "restored", "moved"
+RECOVERED = "recovered"
+RESTORED = "restored"
+MOVED = "moved"
 _MAX_IDS = 1000  #: so that a member can report them in one response
 _MAX_SOURCES = 16
 _DAMAGE = (ValueError, TypeError, KeyError, OverflowError, yaml.YAMLError)
@@ -80,7 +82,10 @@ class Origin:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Origin:
-        """Rebuild it from `asdict`; KeyError, TypeError or ValueError if that is damaged."""
+        """Rebuild it from `asdict`.
+
+        Raises KeyError, TypeError or ValueError if the values are damaged.
+        """
         return cls(
             str(values["how"]),
             str(values["at"]),
@@ -107,22 +112,29 @@ class Successor:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Successor:
-        """Rebuild it from `asdict`; KeyError, TypeError or ValueError if that is damaged."""
+        """Rebuild it from `asdict`.
+
+        Raises KeyError, TypeError or ValueError if the values are damaged.
+        """
         addresses = tuple(map(str, values["addresses"]))
         return cls(str(values["how"]), str(values["at"]), int(values["founder"]), addresses)
 
 
 def read_origin(directory: Path, member_id: int | None) -> Origin | None:
-    """Return the origin of the member's cluster, if it has one; NodeStartError if it is damaged.
+    """Return the origin of the member's cluster, if it has one.
 
-    `member_id` None: whichever member the file was written for.
+    If `member_id` is None, it does not matter for which member the file was written.
+    Raises NodeStartError if the file is damaged.
     """
     origin: Origin | None = _read(directory / ORIGIN_FILE, member_id, Origin)
     return origin
 
 
 def read_successor(directory: Path, member_id: int) -> Successor | None:
-    """Return what has replaced the member's cluster, if anything; NodeStartError if damaged."""
+    """Return what has replaced the member's cluster, if anything.
+
+    Raises NodeStartError if the file is damaged.
+    """
     successor: Successor | None = _read(directory / REPLACED_FILE, member_id, Successor)
     return successor
 

@@ -44,7 +44,9 @@ from dqlite_node.data.log.stale_segments import (
 )
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-_RUNNING, _FROZEN, _STOPPED = "running", "frozen", "stopped"
+_RUNNING = "running"
+_FROZEN = "frozen"
+_STOPPED = "stopped"
 _FIRST_OPEN = "open-1"  #: libdqlite makes it for the first entry after a start
 _BLOCK = 4096  #: bytes
 
@@ -71,17 +73,20 @@ def directory_id(directory: Path) -> str:
 def note_change(directory: Path) -> None:
     """Rename the state file, because the files no longer match those of earlier copies."""
     with suppress(OSError):  # the member continues with a full disk, and reports other errors
-        states, ending = _states(directory), os.urandom(6).hex()
+        states = _states(directory)
+        ending = os.urandom(6).hex()
         if not states:
+            # The first random part is the directory's id, which later renames keep.
             (directory / f"{STATE}{os.urandom(6).hex()}-{ending}").touch(0o600)
         elif len(states) == 1:
             states[0].rename(directory / f"{states[0].name.rpartition('-')[0]}-{ending}")
 
 
 def open_for_changes(directory: Path) -> None:
-    """Call this before a locked directory is changed. NodeStartError for a mixture.
+    """Call this before a locked directory is changed.
 
     What a newer copy has left of an older one is removed.
+    Raises NodeStartError if the directory mixes the files of two states.
     """
     outdated = check_not_mixed(directory)
     if warning := rescue_warning(directory):
@@ -89,14 +94,17 @@ def open_for_changes(directory: Path) -> None:
     if outdated and not _states(directory):
         text = "files of an earlier state are removed from %s, so check the data: %s"
         _log.warning(text, directory, ", ".join(outdated))
+
     for name in sorted(outdated, key=lambda name: name.startswith(STATE)):
         if name.startswith(STATE):  # last, or a kill would hide the mixture
             sync(directory)
         (directory / name).unlink()
+
     if not _states(directory):  # if 0.2.0 has restored it, only its users show that it was secured
         with suppress(ArchiveError, OSError):  # the record's next reader reports damage
             if USERS_DATABASE in read_checkpoint(LocalFiles(directory)).databases:
                 mark_secured(directory)
+
     note_change(directory)
     with suppress(OSError):  # not removed: a copy of this state has to replace other manifests
         (directory / MANIFEST).touch(0o600)
@@ -144,6 +152,7 @@ def write_manifest(directory: Path) -> None:
     if is_frozen():
         freeze(directory)  # libdqlite may have closed a segment since
         return
+
     with _lock, suppress(OSError):
         note_change(directory)
         if committed := read_committed(LocalFiles(directory)):
@@ -158,18 +167,22 @@ def check_not_mixed(directory: Path) -> list[str]:
 
     A whole copy over an older state is no error. Returns the files that are left of that state.
     """
-    manifest, states = _read(directory), _states(directory)
+    manifest = _read(directory)
+    states = _states(directory)
     if len(states) > 1:
         if manifest is None:
             raise _mixed_error(directory, [])
         return _outdated(directory, manifest)
+
     # The copies of earlier releases have no state file.
     committed = manifest.committed if manifest and manifest.phase == _STOPPED else 0
     if committed and 0 < read_committed(LocalFiles(directory)) < committed:
         raise _mixed_error(directory, [])
+
     names = os.listdir(directory)
     if NEXT in names:  # the member is installing another member's copy
         return []
+
     stale = stale_open_segments(directory, names)
     if stale and states:  # the copy may lack a newer file of that name
         raise _mixed_error(directory, [])
@@ -180,8 +193,12 @@ def check_not_mixed(directory: Path) -> list[str]:
 
 
 def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
-    """Return the files that a copy lacks; NodeStartError if any is newer, or if it is not whole."""
-    sizes, listed = _sizes(directory), set(manifest.sizes)
+    """Return the files that a copy lacks.
+
+    Raises NodeStartError if any of them is newer than the copy, or if the copy is not whole.
+    """
+    sizes = _sizes(directory)
+    listed = set(manifest.sizes)
     closed, opened = Segments.of(listed)
     if manifest.phase == _STOPPED:
         is_whole = manifest.sizes.items() <= sizes.items()
@@ -204,6 +221,7 @@ def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
     is_unlisted = manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN)
     if is_unlisted and not is_of_later_term(directory, _FIRST_OPEN):  # else a later run wrote it
         listed.add(_FIRST_OPEN)
+
     surplus = sorted(sizes.keys() - listed)
     if any(map(is_newer, surplus)):
         # A running member may have written some of these after its last list.
@@ -233,7 +251,9 @@ def _live_manifest(directory: Path, phase: str) -> _Manifest:
     listed += [*(each.name for each in closed), *opened[:1]]
     for name in opened[1:]:
         with suppress(FileNotFoundError), open(directory / name, "rb") as file:
-            listed += [name] if any(file.read(VERSION_SIZE)) else []
+            if any(file.read(VERSION_SIZE)):
+                listed.append(name)
+
     for folder in (BASE, HISTORY):
         with suppress(FileNotFoundError, NotADirectoryError):
             listed += [f"{folder}/{name}" for name in os.listdir(directory / folder)]
@@ -277,6 +297,7 @@ def _write(directory: Path, manifest: _Manifest) -> None:
     text = json.dumps(values).encode()
     content = b"%s\n%d" % (text, crc32(text))
     content += b" " * (-len(content) % _BLOCK)
+
     with open(directory / MANIFEST, "r+b") as file:
         if file.read() != content:
             file.seek(0)

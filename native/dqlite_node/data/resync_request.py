@@ -36,7 +36,7 @@ class ResyncRequest:
 
 
 def read_resync(directory: Path) -> ResyncRequest | None:
-    """Return the stored request; None if there is none."""
+    """Return the stored request, or None if there is none."""
     try:
         values = json.loads((directory / _FILE).read_bytes())
         return ResyncRequest(str(values["reason"]), tuple(map(str, values["sources"])))

@@ -41,7 +41,7 @@ class CheckpointRecord:
 
     @classmethod
     def from_json(cls, content: bytes) -> CheckpointRecord:
-        """Read the content of the file; ValueError if it is damaged."""
+        """Read the content of the file. Raises ValueError if it is damaged."""
         return cls.of(decode_checkpoint(content))
 
     @property

@@ -24,7 +24,7 @@ def sums_of(path: Path) -> Path:
 
 
 def file_size(path: Path) -> int:
-    """Return the size of a file in bytes; 0 if it is missing."""
+    """Return the size of a file in bytes, or 0 if it is missing."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
@@ -82,7 +82,8 @@ class DatabaseFile:
         try:
             if path.stat().st_size != PAGE:
                 return False
-            page, sums = path.read_bytes(), sums_of(path).read_bytes()
+            page = path.read_bytes()
+            sums = sums_of(path).read_bytes()
         except OSError:
             return False  # the error is reported when the file is loaded
         return page.startswith(b"SQLite") and is_tombstone(page) and page_sums(page) == sums
@@ -108,9 +109,12 @@ class DatabaseFile:
             listed = listed_pages(first)
             if listed and page_sums(first) == stored[:4]:  # no member starts with another size
                 file.truncate(listed * PAGE)
+
             file.seek(0)
             while chunk := file.read(BATCH_PAGES * PAGE):
-                actual += page_sums(chunk.ljust(-(-len(chunk) // PAGE) * PAGE, b"\0"))
+                page_count = -(-len(chunk) // PAGE)  # rounded up
+                actual += page_sums(chunk.ljust(page_count * PAGE, b"\0"))
+
         if stored == actual:
             return []
         write_file(sums_path, bytes(actual))
@@ -138,4 +142,5 @@ def _write_all(file: int, content: bytes, offset: int) -> None:
     view = memoryview(content)
     while view:
         size = os.pwrite(file, view, offset)
-        view, offset = view[size:], offset + size
+        view = view[size:]
+        offset = offset + size

@@ -92,6 +92,7 @@ class Changes:
         self.files: dict[int, FileChange] = {}
         self.contents: PagesByFile | None = {}
         self.tombstones: PagesByFile = {}
+
         self._numbers = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
         self._free = [at for at, name in enumerate(databases) if name == FREE_PLACE]  # a heap
         self._assembly = ChunkTracker()
@@ -101,13 +102,14 @@ class Changes:
 
     @property
     def incomplete(self) -> int:
-        """The first entry of a transaction that is incomplete at `index`; 0 if there is none."""
+        """The first entry of a transaction that is incomplete at `index`, or 0 if there is none."""
         return self._assembly.first
 
     def add(self, entry: Entry) -> None:
-        """Add the next entry; MissingChunks if its transaction began before `start`."""
+        """Add the next entry. Raises MissingChunks if its transaction began before `start`."""
         self._assembly.note_term(entry.term)
         self._size += len(entry.content)
+
         if transaction := read_transaction(entry):
             if transaction.chunk or self._size > MAX_IN_MEMORY:
                 self.contents = None
@@ -119,35 +121,48 @@ class Changes:
                 self._commit(completed)
         elif entry.kind == CHANGE:
             self.configuration = entry.index, bytes(entry.content).hex()
-        self.index, self.term = entry.index, entry.term
+
+        self.index = entry.index
+        self.term = entry.term
 
     def _commit(self, completed: Completed) -> None:
         transaction, chunks = completed
-        self.transaction, self.at = transaction.entry, max(self.at, transaction.at or now())
-        name, databases = transaction.database, self.databases
-        is_new, is_removed = name not in self._numbers, transaction.removes or name == FREE_PLACE
+        self.transaction = transaction.entry
+        self.at = max(self.at, transaction.at or now())
+
+        name = transaction.database
+        databases = self.databases
+        is_new = name not in self._numbers
+        is_removed = transaction.removes or name == FREE_PLACE
+
+        # A new database takes the lowest free file number.
         if is_new and not self._free:
             self._free.append(len(databases))
             databases.append(FREE_PLACE)
         file_no = heapq.heappop(self._free) if is_new else self._numbers.pop(name)
+
         if is_new or is_removed:
             first = chunks[0] if chunks else transaction.entry
             self.files[file_no] = FileChange(is_replaced=True, first=first)
             self.tombstones.pop(file_no, None)
             if self.contents is not None:
                 self.contents.pop(file_no, None)
+
         if is_removed:
             databases[file_no] = FREE_PLACE
             heapq.heappush(self._free, file_no)
             pages = transaction.pages.items()  # copied, since a view keeps its segment in memory
             self.tombstones[file_no] = {number: memoryview(bytes(page)) for number, page in pages}
         else:
-            databases[file_no], self._numbers[name] = name, file_no
+            databases[file_no] = name
+            self._numbers[name] = file_no
             if self.contents is not None:
                 self.contents.setdefault(file_no, {}).update(transaction.pages)
+
         file = self.files.get(file_no) or self.files.setdefault(file_no, FileChange())
         file.pages.update(self._chunk_pages if transaction.chunk else transaction.pages)
-        file.size, file.last = transaction.size or file.size, transaction.entry
+        file.size = transaction.size or file.size
+        file.last = transaction.entry
         if transaction.chunk:
             self._committed_chunks.update(chunks, [transaction.entry])
 
@@ -161,6 +176,7 @@ class Changes:
                 continue
             if transaction.chunk and entry.index not in self._committed_chunks:
                 continue
+
             file_no = self._numbers.get(transaction.database)
             if file_no is not None and entry.index >= self.files[file_no].first:
                 pages.setdefault(file_no, {}).update(transaction.pages)

@@ -19,7 +19,10 @@ _INT_SIZE = 8  #: bytes
 
 
 def read_checkpoint(files: Files) -> CheckpointRecord:
-    """Return the checkpoint record, an empty one if there is no base yet; or raise FileDamaged."""
+    """Return the checkpoint record, or an empty one if there is no base yet.
+
+    Raises FileDamaged if the record is damaged.
+    """
     values = run_on(files, log_files.read_checkpoint)
     return CheckpointRecord.of(values) if values else CheckpointRecord()
 
@@ -31,7 +34,10 @@ def encode_committed(entry: int) -> bytes:
 
 
 def read_committed(files: Files) -> int:
-    """Return an entry known to be committed and on disk; 0 if the file is missing or damaged."""
+    """Return an entry known to be committed and on disk.
+
+    Returns 0 if the file is missing or damaged.
+    """
     try:
         content = files.read(COMMITTED)
     except OSError:
@@ -45,6 +51,7 @@ def wrong_pages(pages: bytes, stored: bytes, numbers: Sequence[int]) -> list[int
     actual = page_sums(pages)
     if actual == stored and len(actual) == len(numbers) * SUM:
         return []
+
     offsets = zip(numbers, range(0, len(numbers) * SUM, SUM), strict=True)
     return [
         number
@@ -61,30 +68,38 @@ class PageRange(NamedTuple):
 
 
 def read_pages(files: Files, name: str, *, has_sums: bool = True) -> Iterator[PageRange]:
-    """Read a database's file, and compare it with `name`.sums; FileNotFoundError without it.
+    """Read a database's file, and compare it with `name`.sums.
 
     A page that the member writes meanwhile may be wrong, too. The last range names the pages that
     the file has lost at its end. `has_sums`: False if an earlier release has kept none.
+    Raises FileNotFoundError if the database's file is missing.
     """
-    done, total, sums = 0, None, b""  # pages read, and expected; checksums of the next ones
+    done = 0  # pages that were read
+    total = None  # pages that are expected
+    sums = b""  # checksums of the next pages
     while True:
         content = files.read(name, done * PAGE, READ_SIZE)
         is_last = len(content) < READ_SIZE
         count = len(content) // PAGE
-        content, size = content[: count * PAGE], count * SUM
+        content = content[: count * PAGE]
+        size = count * SUM
+
         wrong = []
         if has_sums:
             if len(sums) < size:
                 sums += _read_sums(files, name, done * SUM + len(sums), size - len(sums))
             # A file grows by pages of zeros, whose checksum is 0, before its checksums do.
-            stored, sums = sums[:size].ljust(size, b"\0"), sums[size:]
+            stored = sums[:size].ljust(size, b"\0")
+            sums = sums[size:]
             wrong = wrong_pages(content, stored, range(done + 1, done + count + 1))
+
         if count and not done and 1 not in wrong[:1]:
             total = listed_pages(content)
         done += count
         yield PageRange(content, wrong)
         if is_last:
             break
+
     if total is None:  # without an intact first page, only the checksums give the size
         total = max(done + len(_read_sums(files, name, done * SUM, None)) // SUM, 1)
     if done < total:

@@ -58,7 +58,8 @@ from dqlite_node.errors import NodeStartError
 BATCH_BYTES = 32 << 20  #: log bytes per checkpoint; one segment or transaction may exceed it
 SYNC_BATCH = 8  #: databases; each uses two of the member's reserved descriptors
 #: Bytes of the log retained for offline members: an eighth of the databases, within these bounds.
-MIN_KEPT, MAX_KEPT = 32 << 20, 256 << 20
+MIN_KEPT = 32 << 20
+MAX_KEPT = 256 << 20
 #: Bytes of the log for a member that catches up, unless the databases have more.
 MAX_HELD = 1 << 30
 _INT_SIZE = 8  #: bytes
@@ -110,6 +111,7 @@ class Base:
         self._kept_log = kept_log
         self.history = history
         self._store = store
+
         #: Called before a segment is read or deleted, and before a checkpoint record is written.
         self.on_progress: Callable[[], None] = lambda: None
         self._changes: Changes | None = None  # of a waiting or failed checkpoint
@@ -121,10 +123,11 @@ class Base:
 
     @property
     def checkpoint(self) -> CheckpointRecord:
-        """The current checkpoint record; an empty one if there are no files."""
+        """The current checkpoint record, or an empty one if there are no files."""
         path = self.folder / "mark"
         try:
-            content, parsed = read_whole(path), self._parsed
+            content = read_whole(path)
+            parsed = self._parsed
             if parsed is None or parsed[0] != content:
                 parsed = self._parsed = content, CheckpointRecord.from_json(content)
             return parsed[1]
@@ -135,7 +138,7 @@ class Base:
 
     @property
     def last_entry(self) -> int:
-        """Index of the last entry on disk, while libdqlite does not run; 0 without one."""
+        """Index of the last entry on disk, while libdqlite does not run, or 0 without one."""
         return self.last_entry_after(self.checkpoint.index)
 
     def last_entry_after(self, saved: int) -> int:
@@ -155,7 +158,8 @@ class Base:
     @property
     def cached_size(self) -> int:
         """`size`, measured once per checkpoint: the files do not change in between."""
-        record, sized = self.checkpoint, self._sized
+        record = self.checkpoint
+        sized = self._sized
         if sized is None or sized[0] != record:
             sized = self._sized = record, self.size
         return sized[1]
@@ -177,6 +181,7 @@ class Base:
         """
         if self.history is not None:
             self.history.reclaim_space()
+
         lag = min(self.kept_log, MIN_KEPT) if lag is None else lag
         record = self.checkpoint
         committed = max(committed, record.begun)
@@ -184,10 +189,13 @@ class Base:
         new = [each for each in segments if record.index < each.last and each.first <= committed]
         if not new or new[0].first > record.index + 1:
             return False
+
+        # A checkpoint that waits, has failed or was interrupted continues regardless of `lag`.
         if self._changes is not None and self._changes.start == record.index:
             return self._advance(record, new, max(self._changes.index, record.index + 1), committed)
         if record.index < record.begun:
             return self._advance(record, new, record.begun, committed)
+
         sizes = [each.weight for each in new if each.last <= committed]
         if not sizes or sum(sizes) < lag:
             return False
@@ -196,7 +204,7 @@ class Base:
 
     @property
     def next_needed(self) -> int:
-        """The next entry needed to complete a chunked transaction; 0 if none is incomplete."""
+        """The next entry needed to complete a chunked transaction, or 0 if none is incomplete."""
         changes = self._changes
         return changes.index + 1 if changes is not None and changes.incomplete else 0
 
@@ -235,16 +243,19 @@ class Base:
     ) -> bool:
         """Checkpoint up to the first entry from `target` on that is not in a chunked transaction.
 
-        False if `segments` have none up to `limit`. The next call continues reading from there.
+        Returns False if `segments` have none up to `limit`. The next call continues reading from
+        there.
         """
         if self._changes is None or self._changes.start != record.index:
             self._changes = Changes(record.index, record.databases)
         changes = self._changes
+
         self._read(changes, segments, target, limit)
         if changes.index < target:
             raise self._gap_error(f"after {changes.index}")
         if changes.incomplete:
             return False
+
         self._apply(record, changes, segments)
         self._changes = None
         return True
@@ -256,7 +267,10 @@ class Base:
         for segment in segments:
             if is_done() or segment.first > changes.index + 1:
                 return
-            for entry in self._entries(segment) if segment.last > changes.index else ():
+            if segment.last <= changes.index:
+                continue
+
+            for entry in self._entries(segment):
                 if entry.index > changes.index and not is_done():
                     try:
                         changes.add(entry)
@@ -282,22 +296,28 @@ class Base:
         sync(self._directory)  # libdqlite may have closed a segment just now
         if record.begun == record.index:
             self._check_sizes(changes)
+
         if self.history is not None:
             known = record.file_numbers.items()
             old = {name: (at, changes.files[at]) for name, at in known if at in changes.files}
             self.history.keep_pages(record.to_dict(), changes.index, old)
+
+        # The record is on disk before the first page changes, so a start knows what to repeat.
         begun = record.up_to(changes.index)
         self.on_progress()
         write_file(self.folder / "mark", begun.to_json())
+
         databases = _trim_free(changes.databases)
         files = {at: file for at, file in changes.files.items() if at < len(databases)}
         self._change_files(changes, files, segments)
+
         # `begun` stays: an earlier attempt, stopped by a disk error, may have gone further.
         done = replace(begun.at_end_of(changes), databases=databases)
         if changes.transaction:
             done = replace(done, transaction=changes.transaction, at=max(record.at, changes.at))
         self.on_progress()
         write_file(self.folder / "mark", done.to_json())
+
         self._notify_store(done, {file_no: file.last for file_no, file in files.items()})
         self._remove_unlisted(done)
 
@@ -321,9 +341,12 @@ class Base:
         replaced = [file_no for file_no, file in files.items() if file.is_replaced]
         for file_no in replaced:  # not truncated: the history may link to it
             DatabaseFile.remove(self.folder / str(file_no))
+
         if changes.contents is None:
+            # The pages were left in the log, so read it a second time.
             for segment in (each for each in segments if each.first <= changes.index):
                 self._write_files(changes, changes.contents_in(self._entries(segment)), final=False)
+
         rest = {**(changes.contents or {}), **changes.tombstones}
         self._write_files(changes, {at: rest.get(at, {}) for at in files}, final=True)
         if replaced:
@@ -335,11 +358,13 @@ class Base:
         for start in range(0, len(file_numbers), SYNC_BATCH):
             with ExitStack() as files:
                 for file_no in file_numbers[start : start + SYNC_BATCH]:
-                    change, pages = changes.files[file_no], contents[file_no]
+                    change = changes.files[file_no]
+                    pages = contents[file_no]
                     numbers = sorted(each for each in pages if each <= (change.size or each))
                     size = change.size if final else None
                     if self._store is not None and not change.is_replaced:
                         self._store.hold(changes.databases[file_no], numbers, size)
+
                     file = files.enter_context(DatabaseFile(self.folder / str(file_no)))
                     file.write_pages(numbers, pages)
                     if size is not None:
@@ -365,6 +390,7 @@ class Base:
             for file_no, name in enumerate(record.databases)
         ]
         freed = replace(record, databases=_trim_free(names))
+
         path = self.folder / "mark"
         if path.exists() and read_whole(path) != freed.to_json():
             write_file(path, freed.to_json())
@@ -376,11 +402,11 @@ class Base:
 
         If the log is complete, the base is deleted instead, to be rebuilt without loss.
         """
-        damage = [
-            f"{pages} of database {name!r}"
-            for file_no, name in enumerate(self.checkpoint.databases)
-            for pages in _page_ranges(DatabaseFile.accept_damage(self.folder / str(file_no)))
-        ]
+        damage = []
+        for file_no, name in enumerate(self.checkpoint.databases):
+            numbers = DatabaseFile.accept_damage(self.folder / str(file_no))
+            damage += [f"{pages} of database {name!r}" for pages in _page_ranges(numbers)]
+
         segments = closed_segments(self._directory)
         if damage and segments and segments[0].first == 1:
             shutil.rmtree(self.folder)
@@ -394,16 +420,19 @@ class Base:
         `held`: the last entry of a member that is catching up. The log is retained from there,
         unless its checkpointed portion is larger than the databases.
         """
-        index, segments = self.checkpoint.index, closed_segments(self._directory)
+        index = self.checkpoint.index
+        segments = closed_segments(self._directory)
         kept = 2 * self.kept_log
         max_held = 0 if held is None else max(MAX_HELD, self.size)
         max_held += sum(each.weight for each in segments if each.last > index)
+
         left = sum(each.weight for each in segments)
         for segment in segments:
             left -= segment.weight
             is_held = held is not None and segment.last >= held and left < max_held
             if segment.last > index or left < kept or is_held:
                 break
+
             if self.history is not None:
                 self.history.keep_log(segment)
             self.on_progress()
@@ -415,13 +444,14 @@ class Base:
     def as_snapshot(self) -> Iterator[None]:
         """Present the base to libdqlite as a snapshot, while it loads the directory.
 
-        First repairs what a crash, or copying while pages changed, has left. NodeStartError if the
-        log lacks what that needs or what was acknowledged, or if a snapshot is damaged.
+        First repairs what a crash, or copying while pages changed, has left. Raises NodeStartError
+        if the log lacks what that needs or what was acknowledged, or if a snapshot is damaged.
 
         If the committed entries end within a large transaction, the snapshot stands for these as
         well. The member applies them one segment at a time, and libdqlite need not load them.
         """
-        saved, committed = self.checkpoint.index, self._committed()
+        saved = self.checkpoint.index
+        committed = self._committed()
         repair_log(self._directory, saved, committed, drops_damage=self._drops_damage)
         sync(self._directory)
         self.adopt_snapshot()
@@ -429,11 +459,13 @@ class Base:
         self._free_removed()
         self.forget_committed()  # libdqlite may drop a damaged end
         remove_snapshots(self._directory)
+
         record = self.checkpoint
         end = record if self._changes is None else record.at_end_of(self._changes)
         if not end.index:
             yield
             return
+
         names = (
             f"{name}\0{self.folder / str(file_no)}\0".encode(errors="surrogateescape")
             for name, file_no in record.file_numbers.items()
@@ -453,9 +485,11 @@ class Base:
         """
         self._changes = None
         segments = closed_segments(self._directory)
-        record, closed = self.checkpoint, segments[-1].last if segments else 0
+        record = self.checkpoint
+        closed = segments[-1].last if segments else 0
         last = max(min(self._committed(), closed), record.begun)
         last = max(last, infer_committed([each for each in segments if each.last > last]))
+
         while (record := self.checkpoint).index < last:
             new = [each for each in segments if each.last > record.index and each.first <= last]
             if record.index < record.begun:  # in one go, to match the history's undo file
@@ -465,6 +499,7 @@ class Base:
                 target = min(last, new[max(sum(size <= BATCH_BYTES for size in sizes), 1) - 1].last)
             else:
                 break
+
             if not self._advance(record, new, target, last):
                 if record.index < record.begun:
                     raise self._gap_error(f"after {last}")
@@ -476,7 +511,7 @@ class Base:
         write_snapshot(path, record.config_index, bytes.fromhex(record.configuration), content)
 
     def write_snapshot(self) -> int:
-        """Write a snapshot in libdqlite's format; return its last entry, 0 without a base."""
+        """Write a snapshot in libdqlite's format. Returns its last entry, or 0 without a base."""
         remove_snapshots(self._directory)
         record = self.checkpoint
         if record.index:
@@ -494,6 +529,7 @@ class Base:
             text = name.encode(errors="surrogateescape")
             yield text.ljust(len(text) // 8 * 8 + 8, b"\0")
             yield path.stat().st_size.to_bytes(8, "little") + bytes(8)
+
             with path.open("rb") as file, path.with_suffix(".sums").open("rb") as sums:
                 for first in range(1, os.fstat(sums.fileno()).st_size // 4 + 1, BATCH_PAGES):
                     chunk = file.read(BATCH_PAGES * PAGE)
@@ -513,9 +549,11 @@ class Base:
             return False
         if applied is not None and newest[0] > applied:
             return False
+
         new = self._directory / NEW_BASE
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(mode=0o700)
+
         snapshot = Snapshot(newest[1])
         names = []
         for file_no, (name, pages) in enumerate(snapshot.databases()):
@@ -524,6 +562,7 @@ class Base:
                 for number, content in pages:
                     file.write(number, content)
             check_database(new / str(file_no), newest[1])
+
         record = CheckpointRecord(
             snapshot.index,
             snapshot.term,
@@ -533,12 +572,14 @@ class Base:
             tuple(names),
             at=now(),
         )
+
         if self.history is not None:
             self.history.discard()  # it does not lead to the new files
         write_file(new / "mark", record.to_json())
         shutil.rmtree(self.folder, ignore_errors=True)
         new.rename(self.folder)
         sync(self._directory)
+
         self._changes = None
         remove_snapshots(self._directory)
         self._free_removed()

@@ -49,8 +49,10 @@ class Checkpointer:
         self._history = History.of(settings)
         self.base = Base(self.directory, settings.kept_log, self._history, libdqlite.Store())
         self.base.on_progress = self._on_progress
+
         self._address = settings.address
         self._min_free = settings.min_free
+
         self._offered_until = 0.0  # monotonic
         self._committed = 0  # the last committed entry at the last run
         self._removed = 0  # bytes of removed databases, when a segment was last closed for them
@@ -61,6 +63,7 @@ class Checkpointer:
         base = self.base.folder
         self._watched = [*map(str, (self.directory, base / "mark", base / "committed"))]
         self._is_idle = False  # two runs in that state have found nothing to do
+
         self._task = PeriodicTask(
             "base",
             self._step,
@@ -101,6 +104,7 @@ class Checkpointer:
         with self.lock:
             before, self._state = self._state, None  # a run that fails is repeated
             state = self._log_state()
+
             is_same = state is not None and state == before
             if is_same and self._is_idle:
                 if not self._history.is_empty:
@@ -109,12 +113,17 @@ class Checkpointer:
             else:
                 is_busy = self._follow()
             self._offer_snapshot()
-            self._state, self._is_idle = None if is_busy else state, is_same
+            self._state = None if is_busy else state
+            self._is_idle = is_same
+
         self.trouble = self.damage = ""
         return 0.0 if is_busy else POLL_INTERVAL
 
     def _log_state(self) -> object:
-        """Return all inputs of a run, without listing a folder; None if it also depends on time."""
+        """Return all inputs of a run, without listing a folder.
+
+        Returns None if the run also depends on time.
+        """
         if self._is_urgent or libdqlite.retained_index() or libdqlite.has_leases():
             return None
         removal = libdqlite.removed_bytes(), time.monotonic() < self._closed_at + CLOSE_INTERVAL
@@ -131,10 +140,13 @@ class Checkpointer:
         committed = libdqlite.commit_index()
         if self.base.adopt_snapshot(committed):
             _log.info("member %s has installed the databases of a snapshot", self._address)
-        is_quiet, self._committed = committed == self._committed, committed
+
+        is_quiet = committed == self._committed
+        self._committed = committed
         # What is applied now need not be at the next start, nor by a member that copies the files.
         is_urgent = self._is_urgent = self._expedite_chunks()
         is_busy = self.base.follow(committed, lag=0 if is_quiet or is_urgent else None)
+
         self._on_progress()
         update_manifest(self.directory, renames_state=is_busy)
         libdqlite.keep_log(self.base.kept_log)
@@ -143,22 +155,24 @@ class Checkpointer:
         return is_busy
 
     def _held(self) -> int | None:
-        """Return the first entry that others still need; None if there is none, or no space."""
+        """Return the first entry that others still need, or None if there is none, or no space."""
         held = min(filter(None, (libdqlite.retained_index(), self._leased())), default=None)
         return held if held and disk_space(self.directory, self._min_free).is_enough else None
 
     def _leased(self) -> int | None:
-        """Return the first entry to retain for holders of a log lease; None if there are none.
+        """Return the first entry to retain for holders of a log lease, or None if there are none.
 
         They get all entries after the checkpoint (many, after an import), plus as much log as the
         databases are large. A reader that falls further behind would never finish.
         """
         if not libdqlite.has_leases():
             return None
+
         budget = max(self.base.size, min(LEASE_FACTOR * self.base.kept_log, MAX_HELD))
         saved = self.base.checkpoint.index
         for segment in reversed(closed_segments(self.directory)):
-            budget -= segment.weight if segment.last <= saved else 0
+            if segment.last <= saved:
+                budget -= segment.weight
             if budget <= 0:
                 return segment.first
         return 1
@@ -168,14 +182,17 @@ class Checkpointer:
 
         It occupies the cache's spill file, and members without chunk support must start after it.
         """
-        saved, settled = self.base.checkpoint.index, libdqlite.complete_index()
+        saved = self.base.checkpoint.index
+        settled = libdqlite.complete_index()
         now = time.monotonic()
         libdqlite.set_checkpoint_index(saved)
+
         # The base also has to see the entry at which a transaction was abandoned.
         ends = (libdqlite.last_chunk_index(), self.base.next_needed)
         last = max((each for each in ends if saved < each <= settled), default=0)
         if not last:
             return False
+
         is_open = all(each.last < last for each in closed_segments(self.directory))
         if is_open and now >= self._closed_at + CLOSE_INTERVAL:
             libdqlite.close_segment()
@@ -184,12 +201,14 @@ class Checkpointer:
 
     def _expedite_drops(self) -> None:
         """Close the open segment after a database was dropped, so that its file is freed soon."""
-        size, now = libdqlite.removed_bytes(), time.monotonic()
+        size = libdqlite.removed_bytes()
+        now = time.monotonic()
         if size == self._removed or now < self._closed_at + CLOSE_INTERVAL:
             return
         if size >= self._removed + BIG_DROP or len(closed_segments(self.directory)) < MAX_SEGMENTS:
             libdqlite.close_segment()
-            self._removed, self._closed_at = size, now
+            self._removed = size
+            self._closed_at = now
 
     def _offer_snapshot(self) -> None:
         """Write a snapshot when a member of another program needs one, and remove it later."""

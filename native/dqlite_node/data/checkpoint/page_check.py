@@ -81,7 +81,7 @@ class StoredDatabase:
 
     @classmethod
     def at(cls, base: Base, name: str) -> StoredDatabase | None:
-        """Return the database of this name, None if the base no longer has it."""
+        """Return the database of this name, or None if the base no longer has it."""
         number = base.checkpoint.file_numbers.get(name)
         return None if number is None else cls(base.folder / str(number), name)
 
@@ -95,7 +95,10 @@ class StoredDatabase:
         return self._sizes() == (count * PAGE, count * SUM)
 
     def page_count(self) -> int:
-        """Return the number of pages; a guess from the files' sizes if the first is damaged."""
+        """Return the number of pages.
+
+        If the first page is damaged, the number is a guess from the files' sizes.
+        """
         page, stored = self.read_both(1, 1)
         listed = listed_pages(page) if page_sums(page) == stored else 0
         pages, sums = self._sizes()
@@ -109,11 +112,11 @@ class StoredDatabase:
         is_whole = self.is_whole(total)
         if not pages and (is_whole or first > 1):
             return None
-        reason = (
-            f"page {pages[0]} does not match its checksum"
-            if is_whole
-            else "their sizes do not match"
-        )
+
+        if is_whole:
+            reason = f"page {pages[0]} does not match its checksum"
+        else:
+            reason = "their sizes do not match"
         problem = f"{self.path} (database {self.name}) or {self.sums_path} is damaged: {reason}"
         return Damage(self, self._unreadable or problem, bool(self._unreadable), pages)
 
@@ -144,7 +147,7 @@ class StoredDatabase:
         return pages, self._read(self.sums_path, (first - 1) * SUM, count * SUM, 0)
 
     def _read(self, path: Path, offset: int, size: int, flags: int) -> bytes:
-        """Return a part of a file; nothing if it is missing or has bad sectors there."""
+        """Return a part of a file, or nothing if it is missing or has bad sectors there."""
         try:
             return _read(path, offset, size, flags)
         except FileNotFoundError:
@@ -199,7 +202,7 @@ def compare_suspect(base: Base) -> Damage | None:
 
 
 def read_suspicion(base: Base) -> str | None:
-    """Return the description of the suspected damage; None if there is none."""
+    """Return the description of the suspected damage, or None if there is none."""
     try:
         return (base.folder / SUSPECT_FILE).read_text(errors="replace")
     except FileNotFoundError:

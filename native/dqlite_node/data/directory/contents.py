@@ -56,7 +56,8 @@ BOOTSTRAP_IDS = frozenset({1, BOOTSTRAP_ID})
 MIB = 2**20
 #: Bounds of the default limit for free disk space. libdqlite allocates the segments of its log in
 #: advance, 8 MiB each, so the lower bound has space for four of them.
-MAX_RESERVED, MIN_RESERVED = 256 * MIB, 32 * MIB
+MAX_RESERVED = 256 * MIB
+MIN_RESERVED = 32 * MIB
 START_SPACE = 32 * MIB  # libdqlite preallocates three files of 8 MiB
 METADATA_SIZE = 32
 _LOCK_POLL = 0.05  #: seconds
@@ -92,7 +93,10 @@ def generate_id() -> int:
 
 
 def read_identity(directory: Path) -> Identity | None:
-    """Return the stored identity, None if there is none; NodeStartError if it is unreadable."""
+    """Return the stored identity, or None if there is none.
+
+    Raises NodeStartError if it is unreadable.
+    """
     path = directory / INFO_FILE
     try:
         data = yaml.safe_load(path.read_text(encoding="utf-8"))
@@ -134,7 +138,7 @@ def write_role(directory: Path, role: int) -> None:
 def read_cluster(directory: Path) -> list[NodeInfo]:
     """Return the members as last known, with id 0 where only the address is known.
 
-    NodeStartError if the file is damaged.
+    Raises NodeStartError if the file is damaged.
     """
     try:
         rows = read_members(directory / MEMBERS_FILE)
@@ -153,13 +157,17 @@ def write_cluster(directory: Path, members: Sequence[NodeInfo]) -> None:
 
 
 def prepare_directory(directory: Path) -> None:
-    """Create the directory (mode 0700) if it is missing; NodeStartError if it cannot be used."""
+    """Create the directory (mode 0700) if it is missing.
+
+    Raises NodeStartError if this user cannot write there, or cannot use the member's files.
+    """
     try:
         make_folder(directory, 0o700)
         with temporary_file(directory):
             pass
     except OSError as error:
         raise unusable(directory, error) from error
+
     names = (INFO_FILE, MEMBERS_FILE, LOCK_FILE, LIBDQLITE_LOCK)
     for path in (*map(directory.joinpath, names), *data_files(directory)):
         if path.exists() and not os.access(path, os.R_OK | os.W_OK):
@@ -247,6 +255,7 @@ def link_to_quarantine(directory: Path) -> Path:
     """
     folder = directory / QUARANTINE
     _clear_quarantine(directory)
+
     segments = set(log_files(directory))
     for path in (*data_files(directory), directory / INFO_FILE, directory / MEMBERS_FILE):
         new = folder / path.relative_to(directory)
@@ -257,6 +266,7 @@ def link_to_quarantine(directory: Path) -> Path:
             _link_or_copy(path, new)
         else:  # it stays in use
             shutil.copy2(path, new)
+
     sync_tree(folder)
     return folder
 
@@ -304,6 +314,7 @@ def check_damage(directory: Path) -> None:
             f"data directory {directory} is damaged: the file metadata1 is missing or cut short",
             hint=damage_hint(directory),
         )
+
     damaged = [path.name for path in corrupt_segments(directory)]
     if damaged:
         raise NodeStartError(
@@ -334,11 +345,12 @@ class DirectoryLock:
     """
 
     def __init__(self, directory: Path, timeout: float = 0.0) -> None:
-        """Take the lock; NodeStartError if another member holds it, in any process.
+        """Take the lock, waiting up to `timeout` seconds for it.
 
-        `timeout`: seconds to wait for that.
+        Raises NodeStartError if another member still holds it then, in any process.
         """
-        path, deadline = directory / LOCK_FILE, time.monotonic() + timeout
+        path = directory / LOCK_FILE
+        deadline = time.monotonic() + timeout
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         while not self._try_lock():
             if time.monotonic() >= deadline:
@@ -412,7 +424,7 @@ def disk_space(directory: Path, min_free: int | None) -> DiskSpace:
 
 
 def folder_size(folder: Path) -> int:
-    """Return the bytes of the files in a folder, which may change meanwhile; 0 without it."""
+    """Return the bytes of the files in a folder, which may change meanwhile, or 0 without it."""
     size = 0
     with suppress(OSError):
         for path in folder.iterdir():

@@ -60,7 +60,8 @@ def unreadable_hint(directory: Path | str) -> str:
 def damaged(path: Path, reason: str) -> NodeStartError:
     """Return the error for a data directory, a file in it, or one in its folder `base`."""
     directory = path.parent if path.is_file() else path
-    directory = directory.parent if directory.name == BASE else directory
+    if directory.name == BASE:
+        directory = directory.parent
     return NodeStartError(f"{path} is damaged: {reason}", hint=damage_hint(directory))
 
 

@@ -30,7 +30,8 @@ _EMPTY = rb"\A\Z"
 _VERSIONED = rb"\A.\0{7}"
 _MEMBERS = rb"Role: \d|ID: \d+\s+Address|\A\[\]"
 _LINEAGE = rb"member: \d|addresses:"
-_CLOSED, _OPEN = r"\d{16}-\d{16}", r"open-\d+"
+_CLOSED = r"\d{16}-\d{16}"
+_OPEN = r"open-\d+"
 _OR_NEW = r"(\.new)?"  #: the ending of a file while it is written
 SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d+(\.meta)?")
 CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|{_OPEN})")
@@ -103,5 +104,8 @@ BASE_AND_LOG = re.compile(rf"{BASE}/(?:mark|\d+(?:\.sums)?)|{_CLOSED}|{_OPEN}")
 
 
 def look_up(name: str) -> StateFile | None:
-    """Return the first row of the table that has this name; None if no member makes such a file."""
+    """Return the first row of the table that has this name.
+
+    Returns None if no member makes such a file.
+    """
     return next((each for each in _TABLE if re.fullmatch(each.names, name)), None)

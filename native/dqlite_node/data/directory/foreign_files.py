@@ -32,6 +32,7 @@ def is_own(path: Path) -> bool:
         return own_paths(path) == [path]
     if SNAPSHOT.fullmatch(path.name) and os.path.exists(f"{path}.meta"):
         return True
+
     kind = look_up(path.name)
     if kind is None or kind.is_folder:
         return False
@@ -46,7 +47,8 @@ def has_own_content(path: Path) -> bool:
 def _has_signature(path: Path, signature: bytes) -> bool:
     try:
         with path.open("rb") as file:
-            sample, size = file.read(_SAMPLE), os.fstat(file.fileno()).st_size
+            sample = file.read(_SAMPLE)
+            size = os.fstat(file.fileno()).st_size
     except OSError:  # the file's reader reports that
         return True
     is_allocated = path.name.startswith("open-") and size % _SAMPLE == 0
@@ -57,13 +59,18 @@ def own_paths(path: Path) -> list[Path]:
     """Return `[path]` if it belongs to the member entirely; else the member's files in it."""
     if not path.is_dir():
         return [path] if path.exists() and is_own(path) else []
+
     kind = look_up(path.name)
     if kind is None or not kind.is_folder:
         return []
     if kind.contents == ANY_NAME:
         return [path]
-    names, content = kind.contents, list(path.iterdir())
-    own = [each for each in content if (re.fullmatch(names, each.name) if names else is_own(each))]
+
+    content = list(path.iterdir())
+    if kind.contents:
+        own = [each for each in content if re.fullmatch(kind.contents, each.name)]
+    else:
+        own = [each for each in content if is_own(each)]
     return [path] if own == content else own
 
 
@@ -87,7 +94,10 @@ def remove_own(path: Path) -> None:
     """Remove what the member has made of a file or folder, as far as the disk allows."""
     with suppress(OSError):
         for entry in own_paths(path):
-            shutil.rmtree(entry, ignore_errors=True) if entry.is_dir() else entry.unlink()
+            if entry.is_dir():
+                shutil.rmtree(entry, ignore_errors=True)
+            else:
+                entry.unlink()
 
 
 def move_files(paths: list[Path], directory: Path, target: Path) -> None:

@@ -28,7 +28,7 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
     """Yield the folder for a new member, marked as incomplete; empty it again if the block fails.
 
     As at a first start, that is the subfolder if the directory has other files, or with
-    `wants_subfolder`. ArchiveError if the directory has a member's files.
+    `wants_subfolder`. Raises ArchiveError if the directory has a member's files.
     """
     folder = find_folder(directory)
     has_files = any(not _IGNORED.match(path.name) for path in folder.glob("*"))
@@ -36,21 +36,30 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
         usual_hint = "name a new directory, or stop that member and move this folder away"
         hint = _HINT.format(folder) if (folder / RESTORING_FILE).exists() else usual_hint
         raise ArchiveError(f"{folder} is not empty: it has a member's files", hint=hint)
+
     prepare_directory(folder)
     nests = folder.name != SUBFOLDER and (has_files or wants_subfolder)
     created = list(nest(directory)) if nests else []
     folder = find_folder(directory)
+
     flag = folder / RESTORING_FILE
     try:
         set_flag(flag)
         yield folder
     except BaseException:
         for path in set(own_files(folder)) - {flag}:
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
         clear_flag(flag)
+
         with suppress(OSError):
             for path in created:
-                path.rmdir() if path.is_dir() else path.unlink()
+                if path.is_dir():
+                    path.rmdir()
+                else:
+                    path.unlink()
         raise
     clear_flag(flag)
 

@@ -41,6 +41,11 @@ def check_not_secured(directory: Path, address: str) -> None:
 
 
 def _evidence(directory: Path) -> list[Path]:
+    flag = directory / SECURED_FILE
+    evidence = [flag] if flag.exists() else []
+
     # Only members with a secret write USERS_FILE; 0.2.0 leaves no other sign.
-    flag, users = directory / SECURED_FILE, directory / USERS_FILE
-    return [*filter(Path.exists, [flag]), *filter(has_own_content, [users])]
+    users = directory / USERS_FILE
+    if has_own_content(users):
+        evidence.append(users)
+    return evidence

@@ -32,7 +32,10 @@ an empty database here. To use such a release, give it {SUBFOLDER} as the data d
 
 
 def find_folder(directory: Path) -> Path:
-    """Return the folder with the member's files; NodeStartError if both layouts have data."""
+    """Return the folder with the member's files.
+
+    Raises NodeStartError if the directory has data itself, and is also laid out for a subfolder.
+    """
     folder = member_folder(directory)
     if folder != directory and _has_data(directory):
         raise NodeStartError(
@@ -46,7 +49,8 @@ def find_folder(directory: Path) -> Path:
 def claim_folder(settings: Settings, *, is_shared: bool, wants_subfolder: bool) -> Path:
     """Return the member's folder without symbolic links, and make it if it is missing.
 
-    `wants_subfolder`: a new member takes one even in an empty directory. Raises NodeStartError.
+    `wants_subfolder`: a new member takes one even in an empty directory. Raises NodeStartError if
+    the directory cannot be used, or mixes both layouts.
     """
     directory = Path(settings.data_dir)
     try:
@@ -65,13 +69,16 @@ def claim_folder(settings: Settings, *, is_shared: bool, wants_subfolder: bool) 
 
 def nest(directory: Path) -> Iterator[Path]:
     """Make the marker and the subfolder where they are missing, and yield each new path."""
-    marker, subfolder = directory / LOCK_FILE, directory / SUBFOLDER
+    marker = directory / LOCK_FILE
+    subfolder = directory / SUBFOLDER
+
     # If two new members race, the first to create this name (folder or lock file) sets the layout.
     with suppress(OSError):
         marker.mkdir()
         with open(marker / "README", "x", encoding="utf-8") as file:  # git drops empty folders
             file.write(_MARKER_TEXT)
         yield from (marker / "README", marker)
+
     if not (marker.is_file() and is_own(marker)):
         with suppress(FileExistsError):
             subfolder.mkdir(mode=0o700)
@@ -101,10 +108,14 @@ def _has_other_files(settings: Settings) -> bool:
     """Whether the directory has more than `lost+found`, and the files that configure the member."""
     tls = settings.tls
     config = [settings.archive, settings.archive_key, settings.secret_file, *settings.extensions]
-    config += (tls.ca, tls.cert, tls.key) if tls else ()
+    if tls:
+        config += (tls.ca, tls.cert, tls.key)
+
     # A member with an address joins those that such a file lists, as in go-dqlite.
-    if settings.address and has_own_content(listed := Path(settings.data_dir, MEMBERS_FILE)):
+    listed = Path(settings.data_dir, MEMBERS_FILE)
+    if settings.address and has_own_content(listed):
         config.append(listed)
+
     paths = [Path(each).resolve() for each in config if each]
     return any(
         entry.name != "lost+found" and not any(p.is_relative_to(entry.resolve()) for p in paths)

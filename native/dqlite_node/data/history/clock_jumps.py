@@ -101,13 +101,13 @@ class Timeline:
 
     def _correct(self) -> Iterator[WrongClock]:
         """Find the jumps that undo each other, and correct the offsets between them."""
-        jumps, used = self.jumps, set[int]()
-        pairs = [
-            (first, last)
-            for first in range(len(jumps))
-            for last in range(first + 1, min(first + MAX_JUMPS, len(jumps)))
-            if _cancel_out(jumps[first : last + 1])
-        ]
+        jumps = self.jumps
+        used = set[int]()
+        pairs = []
+        for first in range(len(jumps)):
+            for last in range(first + 1, min(first + MAX_JUMPS, len(jumps))):
+                if _cancel_out(jumps[first : last + 1]):
+                    pairs.append((first, last))
 
         def unlikeliness(pair: tuple[int, int]) -> tuple[bool, int]:
             """If a clock jumps back and forth, trust it where it agreed with the timestamps."""
@@ -117,13 +117,16 @@ class Timeline:
             if used & {first, last} or any(first < each < last for each in used):
                 continue
             used.update(range(first, last + 1))
+
             for run in range(first + 1, last + 1):
                 self._offsets[run] = None
                 if all(each.is_measured for each in jumps[first:run]):
                     self._offsets[run] = jumps[first].old
                 elif all(each.is_measured for each in jumps[run : last + 1]):
                     self._offsets[run] = jumps[last].new
-            begin, end = jumps[first], jumps[last]
+
+            begin = jumps[first]
+            end = jumps[last]
             yield WrongClock(begin.before, end.at, begin.step if begin.is_certain else -end.step)
 
     def _remaining(self) -> Iterator[tuple[Jump, int]]:
@@ -132,10 +135,12 @@ class Timeline:
         Those around transactions whose times are unknown become one. The number is the timestamp of
         the last such transaction, or 0.
         """
-        before, old = 0, 0
+        before = 0
+        old = 0
         for jump, earlier, new in zip(self.jumps, self._offsets, self._offsets[1:], strict=False):
             if earlier is not None:
-                before, old = jump.before, earlier
+                before = jump.before
+                old = earlier
             if new is not None:
                 is_measured = jump.is_measured and earlier is not None
                 untimed = jump.before if earlier is None else 0
@@ -148,14 +153,18 @@ class Timeline:
         return timestamp + (self.jumps[run - 1].new if offset is None else offset)
 
     def timestamp(self, time: int, now: int) -> int:
-        """Return the timestamp up to which transactions were before `time`; or raise `Ambiguous`.
+        """Return the timestamp up to which transactions were before `time`.
 
         `now`: by the clock of the reader, which shows that a clock was wrong if it was later.
+        Raises `Ambiguous` if a clock jump lets the time mean two timestamps.
         """
-        timestamp, own = time - self._first, -1
+        timestamp = time - self._first
+        own = -1
         for index, (jump, _) in enumerate(self._borders):
             if jump.at + jump.new <= time:
-                timestamp, own = time - jump.new, index
+                timestamp = time - jump.new
+                own = index
+
         if own + 1 < len(self._borders):  # the time is before the next jump
             following, untimed = self._borders[own + 1]
             timestamp = min(timestamp, following.at - 1)
@@ -165,6 +174,7 @@ class Timeline:
                     raise Ambiguous(error, following.before, untimed)
                 if following.before and time <= now < following.at + following.new - SKEW:
                     raise Ambiguous(following.step, following.before, max(self.last, following.at))
+
         begun = 0
         for jump, _ in self._borders:
             if jump.is_certain and time >= begun + min(jump.old, jump.new):
@@ -178,7 +188,9 @@ class Timeline:
         lowest, highest = sorted((jump.old, jump.new))
         if not jump.before + lowest - margin <= time < jump.at + highest + margin:
             return timestamp
-        by_old, by_new = time - jump.old, time - jump.new
+
+        by_old = time - jump.old
+        by_new = time - jump.new
         if time <= now + TOLERANCE:
             if jump.step < 0 and jump.before + jump.old > now + TOLERANCE:  # it is right now
                 if by_new >= jump.at:
@@ -187,6 +199,7 @@ class Timeline:
                     return by_new
             elif jump.step > 0 and jump.at + jump.new > now + TOLERANCE:  # it is wrong now
                 return by_old
+
         if jump.is_measured and self.is_same(by_old, by_new):
             return by_new
         raise Ambiguous(jump.step, *(min(each, self.last) for each in (by_old, by_new)))
@@ -198,7 +211,7 @@ class Timeline:
         return low == high or low >= self.last or is_between
 
     def name(self, timestamp: int, now: int) -> int | None:
-        """Return a time that means this timestamp; None if there is no such time."""
+        """Return a time that means this timestamp, or None if there is no such time."""
         for time in (self.time(timestamp + 1) - 1, self.time(timestamp)):
             try:
                 if self.is_same(self.timestamp(time, now), timestamp):
@@ -210,13 +223,16 @@ class Timeline:
 
 def _cancel_out(jumps: Sequence[Jump]) -> bool:
     """Whether these jumps cancel out."""
-    first, last = jumps[0], jumps[-1]
+    first = jumps[0]
+    last = jumps[-1]
     back = -min(first.step, last.step)
     if back <= TOLERANCE or not first.before:
         return False
+
     rest = sum(each.step for each in jumps)
     if all(each.is_measured for each in jumps):
         return abs(rest) <= TOLERANCE
+
     # The rest is the time for which no member ran. If that is not much less than the jump, the
     # clock may as well have been right after a long stop.
     is_brief = last.before - first.at <= max(back, _MAX_WRONG_PERIOD)

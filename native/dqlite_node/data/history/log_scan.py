@@ -24,7 +24,8 @@ BATCH_BYTES = 1 << 23  #: bytes of pages that are yielded at a time
 WRITE_TIMEOUT = 5.0  #: seconds for a running member to write an entry that it has applied
 POLL_INTERVAL = 0.05  #: seconds between reads of a segment that may still be written
 _HEADER = 16  #: bytes at the beginning of a batch: its checksums, and its number of entries
-_SECTOR, _BLOCK = 512, 4096  #: bytes that any disk writes as a whole, and that most do
+_SECTOR = 512  #: bytes that any disk writes as a whole
+_BLOCK = 4096  #: bytes that most disks write as a whole
 
 
 class _OpenSegment(NamedTuple):
@@ -68,7 +69,10 @@ class LogScan:
         yield from self._open_segments()
 
     def skip(self) -> bool:
-        """After FileDamaged: continue behind the damaged or lost segment; False if none follows."""
+        """Continue behind the damaged or lost segment, after FileDamaged was raised.
+
+        Returns False if no closed segment is left to skip.
+        """
         for each in all_segments(self._files.names()).closed:
             if each.last > self.last:
                 self.last = each.first - 1 if each.first > self.last + 1 else each.last
@@ -89,15 +93,20 @@ class LogScan:
 
     def _check_compacted(self) -> None:
         """Raise FileDamaged if the member cannot have deleted the segment with the next entry."""
-        closed, last = all_segments(self._files.names()).closed, self.last
+        closed = all_segments(self._files.names()).closed
+        last = self.last
         later = [each for each in closed if each.first > last + 1]
         if later and (closed[0].last <= last or 0 < read_checkpoint(self._files).index <= last):
             raise lost_entries(self._files, last + 1, later[0].first - 1)
 
     def _open_segments(self) -> Iterator[list[Transaction]]:
-        first, held = self.last + 1, list[list[Transaction]]()
-        seen, deadline = None, time.monotonic() + WRITE_TIMEOUT
+        first = self.last + 1
+        held = list[list[Transaction]]()
+        seen = None
+        deadline = time.monotonic() + WRITE_TIMEOUT
+
         while self.last < self._until:
+            # Open segments may be misnumbered: hold them back until they reach a known entry.
             for transactions in self._up_to(self._until):
                 held.append(transactions)
                 if self.last >= self._min_entry:
@@ -105,13 +114,16 @@ class LogScan:
                     held = []
             if self.last >= self._until:
                 return
+
             opened = self._list_open()
             segment = segment_at(self._files, self.last + 1, find=all_segments, checksum=checksum)
             if segment is None or segment.last is not None or _last_entry(segment) > self.last:
                 continue  # the member has written or closed it meanwhile
+
             end = _Tail(segment, opened)
             if end.is_clean and self.last >= self._min_entry:
                 return
+
             may_come = self._on_disk <= self.last < self._min_entry and time.monotonic() < deadline
             # Later writes would make up for lost entries, so a clean end is not read again.
             is_new = not end.is_clean and end.batch != seen
@@ -128,7 +140,8 @@ class LogScan:
                 return
 
     def _list_open(self) -> dict[str, _OpenSegment]:
-        sizes, segments = self._files.names(), {}
+        sizes = self._files.names()
+        segments = {}
         for name in all_segments(sizes).opened:
             with suppress(FileNotFoundError):  # it was closed meanwhile
                 version = self._files.read(name, 0, VERSION_SIZE)[:VERSION_SIZE]
@@ -159,6 +172,7 @@ class _Tail:
         end = batch_end(content, start, checksum)
         self.batch = content[start : end or start + _HEADER]
         self.is_clean = len(content.rstrip(b"\0")) <= max(start, VERSION_SIZE)
+
         later = list(dropwhile(lambda name: name != segment.name, opened))[1:]
         if end > len(content):
             # libdqlite preallocates them, all of one size; only a large write makes one longer.
@@ -166,6 +180,7 @@ class _Tail:
             is_torn = len(content) % _SECTOR == 0 and min(sizes, default=end) <= len(content)
         else:
             is_torn = _lacks_sectors(content, start, end)
+
         is_last = not any(opened[name].is_begun for name in later)
         self.is_damaged = not (self.is_clean or (is_torn and is_last))
 

@@ -20,8 +20,12 @@ MAX_BYTES = 2**30  #: bytes, by default; less on a small disk
 FACTOR = 10  #: large transactions may add this multiple of the databases' size to the default
 LARGE_UNDO = 2**25  #: bytes of old pages, beyond which they are those of a large transaction
 _DISK_DIVISOR = 10  #: on a small disk, the default is its size divided by this
-UNDO, LANDMARKS, LOG, SEGMENT = "before", "landmarks", "log", "segment"
-CHUNKED, REMOVED = "parts", "removed"
+UNDO = "before"
+LANDMARKS = "landmarks"
+LOG = "log"
+SEGMENT = "segment"
+CHUNKED = "parts"
+REMOVED = "removed"
 _NAME = re.compile(
     rf"(\d{{16}})-(\d{{16}})\.(?:\d+\.)?({UNDO}|{LANDMARKS}|{LOG}|{SEGMENT}|{CHUNKED}|{REMOVED})"
     r"(?:\.sums)?"
@@ -40,9 +44,11 @@ class KeptFile(NamedTuple):
 
     @classmethod
     def of(cls, path: Path) -> KeptFile | None:
-        """Describe a file; None if its name has no entries."""
+        """Describe a file. Returns None if its name has no range of entries."""
         match = _NAME.fullmatch(path.name)
-        return match and cls(int(match[1]), int(match[2]), match[3], path, path.stat().st_size)
+        if match is None:
+            return None
+        return cls(int(match[1]), int(match[2]), match[3], path, path.stat().st_size)
 
     @property
     def is_large(self) -> bool:
@@ -86,9 +92,11 @@ class Retention:
         used = sum(each.size for each in kept)
         large = sum(each.size for each in kept if each.is_large)
         count = sum(not each.is_large for each in kept)
+
         disk = os.statvfs(self._directory)
         limit = self._limit or min(MAX_BYTES, disk.f_frsize * disk.f_blocks // _DISK_DIVISOR)
         extra = FACTOR * self._size(kept) if large and not self._limit else 0
+
         for each in kept:
             if used - min(large, extra) > limit:
                 more = f", and {FACTOR} times the databases' size" if large > extra > 0 else ""
@@ -99,9 +107,12 @@ class Retention:
                 yield each, "the history had too many files"
             else:
                 return
+
             used -= each.size
-            large -= each.size if each.is_large else 0
-            count -= not each.is_large
+            if each.is_large:
+                large -= each.size
+            else:
+                count -= 1
 
     def _size(self, kept: Sequence[KeptFile]) -> int:
         """Return the size of the databases or, if they have shrunk, of the largest undo file."""

@@ -52,7 +52,8 @@ from dqlite_node.settings import Settings
 MAX_COPIED = 2**23  #: bytes per checkpoint, beyond which dropped databases are hard-linked
 MAX_FILES = 4000  #: without those of large transactions; the member's event loop lists them all
 LARGE_ENTRY = 2**17  #: bytes of an entry
-CLOCK, LIMIT = "all.clock", "all.limit"
+CLOCK = "all.clock"
+LIMIT = "all.limit"
 WITH_SUMS = "with_sums"  #: key in newer undo files: the linked files that have checksums
 MAX_JUMPS = 1000  #: that are kept; each start of a cluster is one
 _COPIED = "the member got its databases from another member"
@@ -102,10 +103,12 @@ class History:
             self._keep_pages(record, until, changes)
 
     def _keep_pages(self, record: dict[str, Any], until: int, changes: ChangedFiles) -> None:
-        index, begun = record["index"], record["begun"]
+        index = record["index"]
+        begun = record["begun"]
         undos = [each for each in self._list_files() if each.kind == UNDO]
         around = [each for each in undos if each.first <= index < each.last and begun <= each.last]
         earlier = max(around, key=lambda each: each.last, default=None)
+
         if earlier is not None and (begun > index or earlier.first < index):
             # An attempt that has begun to change the files has kept what they no longer have.
             for each in set(around) - {earlier}:
@@ -113,11 +116,13 @@ class History:
             if earlier.last < until:
                 self._extend(earlier, until, changes)
             return
+
         if begun > index:  # later entries are partly written
             self._reset(_COPIED)
             return
         if undos and earlier is None and undos[-1].last != index:
             self._reset(_COPIED)
+
         if index:
             self._remove_attempts(index)
             meta = self._link_removed(f"{index:016}-{until:016}", changes, {"mark": record})
@@ -143,14 +148,16 @@ class History:
         meta, kept = read_undo(self._local, file)
         for each in kept:
             known.setdefault(each.database, PageNumbers()).update(each.pages)
+
         meta = self._link_removed(f"{earlier.first:016}-{until:016}", changes, meta)
         links = meta[REMOVED]
-        old = [
-            OldPages.of(name, path, change, known.get(name, PageNumbers()))
-            for name, (file_no, change) in changes.items()
+        old = []
+        for name, (file_no, change) in changes.items():
+            path = self._directory / BASE / str(file_no)
             # The attempt may have removed the file, and has kept all its pages then.
-            if name not in links and (path := self._directory / BASE / str(file_no)).exists()
-        ]
+            if name not in links and path.exists():
+                old.append(OldPages.of(name, path, change, known.get(name, PageNumbers())))
+
         pages = chain(read_undo(self._local, file)[1], *map(self._read_old, old))
         head = PackedSegment(earlier.first, until, [], meta)
         self._write_undo(head, pages, old, sum(map(len, known.values())), earlier)
@@ -170,6 +177,7 @@ class History:
         is_large = size > retention.LARGE_UNDO
         if is_large:  # not compressed, which would take longer than the transaction did
             self._prune(growth, KeptFile(head.first, head.last, UNDO, self._folder / name, size))
+
         content = encode_undo(f"{HISTORY}/{name}", head, pages, size, compresses=not is_large)
         self._write_file(name, self._checking_space(content))
         if earlier is not None:
@@ -186,7 +194,8 @@ class History:
         self, prefix: str, changes: ChangedFiles, meta: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Hard-link dropped databases that are too large to copy; list them in `meta`."""
-        links, with_sums = dict(meta.get(REMOVED, {})), list(meta.get(WITH_SUMS, ()))
+        links = dict(meta.get(REMOVED, {}))
+        with_sums = list(meta.get(WITH_SUMS, ()))
         copied = 0
         for name, (file_no, change) in changes.items():
             path = self._directory / BASE / str(file_no)
@@ -195,6 +204,7 @@ class History:
             if copied + path.stat().st_size <= MAX_COPIED:
                 copied += path.stat().st_size
                 continue
+
             links[name] = f"{prefix}.{file_no}.{REMOVED}"
             self._make_folder()
             with_sums.append(links[name])
@@ -218,11 +228,13 @@ class History:
             raise _CannotKeep(NO_SPACE)
         last, transactions = self._read_intact(segment)
         self._keep_jumps(segment, transactions)
+
         rows = [(*each[:3], int(each.kind)) for each in Landmark.of(transactions)]
         if rows:  # in a file of their own, which is read much faster
             meta = {"landmarks": rows}
             name = f"{segment.path.name}.{LANDMARKS}"
             self._write(name, PackedSegment(segment.first, segment.last, [], meta))
+
         has_chunks = any(each.chunk for each in transactions)
         is_large = segment.path.stat().st_size > LARGE_ENTRY * (segment.last - segment.first + 1)
         if last == segment.last and (has_chunks or is_large):
@@ -232,16 +244,19 @@ class History:
         elif last >= segment.first:
             packed = PackedSegment(segment.first, last, transactions, {})
             self._write(f"{segment.first:016}-{last:016}.{LOG}", packed)
+
         self._logged = ""
         self._prune()
 
     def _read_intact(self, segment: Segment) -> tuple[int, list[Transaction]]:
         """Return the last intact entry of a segment, and the transactions up to it."""
-        last, transactions = segment.first - 1, list[Transaction]()
+        last = segment.first - 1
+        transactions = list[Transaction]()
         try:
             for entry in read_segment(segment):
                 last = entry.index
-                transactions += filter(None, [read_transaction(entry)])
+                if transaction := read_transaction(entry):
+                    transactions.append(transaction)
         except NodeStartError as error:  # times outside the gap stay restorable
             text = "the history lacks the entries %d to %d: %s"
             _log.warning(text, last + 1, segment.last, error.message)
@@ -253,6 +268,7 @@ class History:
         except (FileNotFoundError, FileDamaged):  # the kept log has the jumps that still matter
             known = PackedSegment(0, 0, [], {})
             transactions = chain(_kept_before(self._local, segment.first), transactions)
+
         jumps, last = clock_of(known)
         new, last = jumps_in((each for each in transactions if each.entry > known.last), last)
         meta = {"jumps": [*jumps, *new][-MAX_JUMPS:], "tick": last}
@@ -281,16 +297,19 @@ class History:
                     os.fsync(file.fileno())
                 # The system's cache is of more use for the databases.
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
         new.rename(self._folder / name)
         self._files.pop(name, None)
         sync(self._folder)
 
     def _list_files(self) -> list[KeptFile]:
         """Return the files, oldest first."""
-        names, old = os.listdir(self._folder) if self._folder.exists() else [], self._files
+        names = os.listdir(self._folder) if self._folder.exists() else []
+        old = self._files
         self._files = {
             name: old[name] if name in old else KeptFile.of(self._folder / name) for name in names
         }
+
         kept = sorted(filter(None, self._files.values()), key=lambda each: each.age)
         self._used = sum(each.size for each in kept)
         return kept
@@ -323,7 +342,10 @@ class History:
         """
         kept = self._list_files()
         allowed = self._retention.allowed(self._used or 0, growth)
-        kept += [new] if new else []
+        if new:
+            kept.append(new)
+
+        # `kept` has neither the file LIMIT nor the file CLOCK, but they count too.
         max_files = MAX_FILES - 1 - (self._folder / CLOCK).exists()
         why = ""
         for each, why in self._retention.excess(kept, allowed, max_files):
@@ -375,15 +397,18 @@ class History:
     def discard(self) -> None:
         """Forget everything, for example because the member has another one's data now."""
         remove_own(self._folder)
-        self._files, self._used, self._reason = {}, 0, ""
+        self._files = {}
+        self._used = 0
+        self._reason = ""
 
 
 def _kept_before(files: Files, entry: int) -> Iterator[Transaction]:
     """Yield the intact transactions that the log has before an entry."""
     reader = LogReader(files, checksum)
     for first, last, _ in all_segments(files.names()).closed:
-        with suppress(FileDamaged):
-            yield from reader.read(first - 1, last, ALL)[1] if last < entry else ()
+        if last < entry:
+            with suppress(FileDamaged):
+                yield from reader.read(first - 1, last, ALL)[1]
 
 
 def clock_of(clock: PackedSegment) -> tuple[list[Jump], Tick]:

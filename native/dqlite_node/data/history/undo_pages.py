@@ -71,6 +71,7 @@ class OldPages(NamedTuple):
                 del pages[number]
             if wrong:
                 yield LostPages(self.database, wrong)
+
             size = listed_pages(pages[1]) if 1 in pages else 0
             yield Transaction(self.database, pages, size or None)
 
@@ -79,8 +80,11 @@ def _read_items(path: Path, size: int, numbers: list[int]) -> dict[int, memoryvi
     """Read items of `size` bytes by ascending numbers; those that the file lacks are short."""
     if not path.exists():
         return dict.fromkeys(numbers, memoryview(b""))
+
     with path.open("rb", buffering=0) as opened:
-        file, first, count = opened.fileno(), numbers[0], numbers[-1] - numbers[0] + 1
+        file = opened.fileno()
+        first = numbers[0]
+        count = numbers[-1] - numbers[0] + 1
         if count * size > len(numbers) * PAGE:  # too far apart for one call
             return {each: memoryview(os.pread(file, size, (each - 1) * size)) for each in numbers}
         run = memoryview(os.pread(file, count * size, (first - 1) * size))
@@ -108,6 +112,7 @@ def encode_undo(
         if len(intact) == len(pages):
             yield codec.encode(name, head._replace(transactions=intact).encode())
             return
+
     yield _CHUNKED_MAGIC + framed(head)
     for each in pages:
         if isinstance(each, LostPages):
@@ -128,7 +133,10 @@ def read_undo(files: Files, name: str) -> tuple[dict[str, Any], Iterator[Transac
     def pages() -> Iterator[Transaction | LostPages]:
         yield from head.transactions
         for chunk in chunks:
-            yield from [LostPages(*chunk.meta["not_kept"])] if chunk.meta else chunk.transactions
+            if chunk.meta:
+                yield LostPages(*chunk.meta["not_kept"])
+            else:
+                yield from chunk.transactions
 
     return head.meta, pages()
 
@@ -137,7 +145,8 @@ def _read_chunks(files: Files, name: str) -> Iterator[PackedSegment]:
     content = files.read(name, 0, _READ_SIZE)
     offset = len(content)
     if not content.startswith(_CHUNKED_MAGIC):
-        content += files.read(name, offset) if offset >= _READ_SIZE else b""
+        if offset >= _READ_SIZE:
+            content += files.read(name, offset)
         yield decode_packed(files, name, content)
         return
 
@@ -145,10 +154,12 @@ def _read_chunks(files: Files, name: str) -> Iterator[PackedSegment]:
         nonlocal content, offset
         if len(content) < size <= 2 * MAX_UNCHUNKED + _READ_SIZE:  # else the length is damaged
             more = files.read(name, offset, max(size - len(content), _READ_SIZE))
-            content, offset = content + more, offset + len(more)
+            content = content + more
+            offset = offset + len(more)
         if len(content) < size:
             raise files.damaged(name, "it ends in the middle of a chunk")
-        taken, content = content[:size], content[size:]
+        taken = content[:size]
+        content = content[size:]
         return taken
 
     def take_length() -> int:

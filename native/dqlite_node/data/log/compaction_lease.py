@@ -15,7 +15,8 @@ def log_lease(client: Client, address: str) -> Iterator[None]:
 
     Raises the client's errors at the beginning only: a lease that cannot be ended expires.
     """
-    number, is_silent = new_lease(), False
+    number = new_lease()
+    is_silent = False
     client.read_file(address, LEASE, number, number + 1, bytes)
     try:
         yield

@@ -18,9 +18,13 @@ from dqlite_dbapi.wire.log import PAGE, Elapsed, Kind, Transaction
 from dqlite_node.data.log.compression import deflate, inflate
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-_PLAIN, _ENCRYPTED = b"dqpart\1\0", b"dqpart\1\1"  #: magic numbers
-_SUM, _NONCE, _KEY = 32, 12, 32
-_CLOCKS, _CHUNKS = "clocks", "places"
+_PLAIN = b"dqpart\1\0"  #: magic number
+_ENCRYPTED = b"dqpart\1\1"  #: magic number
+_SUM = 32  #: bytes
+_NONCE = 12  #: bytes
+_KEY = 32  #: bytes
+_CLOCKS = "clocks"
+_CHUNKS = "places"
 #: Stored as the kind of a transaction's chunk. Earlier releases would apply the chunk as a whole
 #: transaction; they fail at this text instead, and show it.
 _CHUNK_KIND = "a large transaction, which needs a later release of dqlite-python"
@@ -34,9 +38,10 @@ class Codec:
     """Compresses data, and adds a checksum or, given a key, encrypts it."""
 
     def __init__(self, key_file: str | os.PathLike[str] | None = None) -> None:
-        """`key_file` has 64 hexadecimal digits; ArchiveError if it cannot be used.
+        """`key_file` has 64 hexadecimal digits.
 
-        The same for a key without the package `cryptography`.
+        Raises ArchiveError if it cannot be used, or if there is a key but the package
+        `cryptography` is missing.
         """
         self._cipher: Any = None
         self.fingerprint = ""  #: identifies the key without revealing it
@@ -48,6 +53,7 @@ class Codec:
                     "an encrypted archive needs the package cryptography",
                     hint="pip install 'dqlite-python[archive]'",
                 ) from None
+
             key = _read_key(Path(key_file))
             self._cipher = AESGCM(key)
             self.fingerprint = f"fingerprint {hashlib.sha256(b'archive key' + key).hexdigest()[:8]}"
@@ -65,21 +71,28 @@ class Codec:
             for chunk in packed:
                 digest.update(chunk)
             return b"".join([_PLAIN, *packed, digest.digest()])
+
         nonce = os.urandom(_NONCE)
         encrypted: bytes = self._cipher.encrypt(nonce, b"".join(packed), name.encode())
         return _ENCRYPTED + nonce + encrypted
 
     def decode(self, name: str, stored: bytes) -> bytes:
-        """Return the content; FileDamaged if it fails its checksum, WrongKey for another key."""
-        kind, rest = stored[: len(_PLAIN)], memoryview(stored)[len(_PLAIN) :]  # it may be large
+        """Return the content.
+
+        Raises FileDamaged if it fails its checksum, and WrongKey if it needs another key, or none.
+        """
+        kind = stored[: len(_PLAIN)]
+        rest = memoryview(stored)[len(_PLAIN) :]  # it may be large
         if kind == _PLAIN and self._cipher is not None:  # anybody could have written it
             raise WrongKey(f"{name} is not encrypted; with a key, all of an archive has to be")
         if kind == _PLAIN and hashlib.sha256(rest[:-_SUM]).digest() == rest[-_SUM:]:
             return inflate(rest[:-_SUM])
+
         if kind != _ENCRYPTED or len(rest) < _NONCE:
             raise FileDamaged(f"{name} is damaged")
         if self._cipher is None:
             raise WrongKey(f"{name} is encrypted", hint="name the file with its key")
+
         from cryptography.exceptions import InvalidTag
 
         try:
@@ -123,14 +136,17 @@ class PackedSegment(NamedTuple):
     def encode(self) -> list[bytes | memoryview]:
         """Return the content of a file, in chunks."""
         databases = list(dict.fromkeys(each.database for each in self.transactions))
-        rows, pages = [], []
+        rows = []
+        pages = []
         for order, each in enumerate(self.transactions):
             database = databases.index(each.database)
             kind = _CHUNK_KIND if each.chunk else int(each.kind)
             fields = (each.entry, each.at, each.rows, kind, database, each.size)
             rows.append((*fields, sorted(each.pages)))
             pages += [(database, number, order, page) for number, page in each.pages.items()]
+        # Versions of the same page become adjacent, so that they compress well.
         pages.sort(key=lambda each: each[:3])
+
         head = {"first": self.first, "last": self.last, "databases": databases, **self.meta}
         # Not in the rows, of which earlier releases expect each value.
         clocks = [(each.offset, int(each.elapsed)) for each in self.transactions]
@@ -138,6 +154,7 @@ class PackedSegment(NamedTuple):
             head[_CLOCKS] = clocks
         if any(each.chunk for each in self.transactions):
             head[_CHUNKS] = [(e.chunk, e.commits, int(e.kind)) for e in self.transactions]
+
         text = json.dumps({**head, "transactions": rows}, separators=(",", ":"))
         return [text.encode(), b"\n", *(each[3] for each in pages)]
 
@@ -146,7 +163,10 @@ class PackedSegment(NamedTuple):
         """Read the content of a file, which must not be damaged."""
         end = content.index(b"\n") + 1
         head = json.loads(content[:end])
-        databases, rows = head.pop("databases"), head.pop("transactions")
+        databases = head.pop("databases")
+        rows = head.pop("transactions")
+
+        # The pages are sorted as in `encode`: by database, page number and transaction.
         keys = sorted(
             (row[4], number, order) for order, row in enumerate(rows) for number in row[6]
         )
@@ -155,6 +175,7 @@ class PackedSegment(NamedTuple):
         for count, (_, number, order) in enumerate(keys):
             start = end + count * PAGE
             pages[order][number] = view[start : start + PAGE]
+
         chunks = head.pop(_CHUNKS, None) or [(0, True, row[3]) for row in rows]
         transactions = []
         for row, own, (chunk, commits, kind) in zip(rows, pages, chunks, strict=True):
@@ -163,6 +184,7 @@ class PackedSegment(NamedTuple):
             transactions.append(
                 Transaction(databases[database], own, *fields, chunk=chunk, commits=commits)
             )
+
         for order, (offset, elapsed) in enumerate(head.pop(_CLOCKS, ())):
             if offset or elapsed:
                 each = transactions[order]
@@ -184,16 +206,17 @@ class Landmark(NamedTuple):
     @classmethod
     def of(cls, transactions: Iterable[Transaction]) -> list[Landmark]:
         """Return the landmarks among some transactions."""
-        return [
-            cls(each.at, each.database, 0, Kind.REMOVED)
-            if each.removes
-            else cls(
-                each.at, each.database, each.rows, each.kind | (Kind.LARGE if each.chunk else 0)
-            )
-            for each in transactions
-            if each.commits and each.pages
-            if each.chunk or each.rows >= LANDMARK_ROWS or each.kind & Kind.DROPPED or each.removes
-        ]
+        landmarks = []
+        for each in transactions:
+            if not each.commits or not each.pages:
+                continue
+
+            if each.removes:
+                landmarks.append(cls(each.at, each.database, 0, Kind.REMOVED))
+            elif each.chunk or each.rows >= LANDMARK_ROWS or each.kind & Kind.DROPPED:
+                kind = each.kind | (Kind.LARGE if each.chunk else 0)
+                landmarks.append(cls(each.at, each.database, each.rows, kind))
+        return landmarks
 
 
 LANDMARK_ROWS = 20  #: rows that make a landmark

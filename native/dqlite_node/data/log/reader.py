@@ -37,7 +37,8 @@ T = TypeVar("T")
 ALL = 2**62  #: an entry after all others
 _READ_SIZE = 1 << 20
 _MAX_REQUEST = 1 << 25  #: bytes
-_CATCH_UP_TIMEOUT, _POLL_INTERVAL = 2.0, 0.01  #: seconds, waiting for a member that is behind
+_CATCH_UP_TIMEOUT = 2.0  #: seconds to wait for a member that is behind
+_POLL_INTERVAL = 0.01  #: seconds between requests to that member
 _DAMAGE_HINT = "use another member's data, or an archive"
 _KEPT = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:log|segment|parts)")
 
@@ -51,8 +52,8 @@ class Files(Protocol):
     def read(self, name: str, start: int = 0, size: int | None = None) -> bytes:
         """Return a file from an offset on, an open segment without the zeros behind its entries.
 
-        `size`: bytes, at least, unless the file ends there. FileNotFoundError if it has another
-        name by now.
+        `size`: bytes, at least, unless the file ends there. Raises FileNotFoundError if it has
+        another name by now.
         """
 
     def last_entry(self) -> int:
@@ -70,7 +71,8 @@ class LocalFiles:
 
     def __init__(self, directory: Path, ignored: Iterable[str] = ()) -> None:
         """`ignored`: names of files that do not belong to the others."""
-        self._directory, self._ignored = directory, frozenset(ignored)
+        self._directory = directory
+        self._ignored = frozenset(ignored)
 
     def names(self) -> dict[str, int]:
         """See `Files`."""
@@ -90,6 +92,7 @@ class LocalFiles:
             file.seek(start)
             if size is not None or not is_open_segment(name):
                 return file.read(size)
+
             chunks = [file.read(_READ_SIZE)]
             while chunks[-1].strip(b"\0"):
                 chunks.append(file.read(_READ_SIZE))
@@ -133,7 +136,8 @@ class RemoteFiles:
 
     def _read(self, name: str, start: int, size: int | None) -> bytes:
         chunks: list[bytes] = []
-        at, end = start, start + (ALL if size is None else size)
+        at = start
+        end = start + (ALL if size is None else size)
         while at < end:
             step = 1 if is_open_segment(name) else min(end - at, _MAX_REQUEST)
             before = at
@@ -143,7 +147,7 @@ class RemoteFiles:
         return b"".join(chunks)
 
     def last_entry(self) -> int:
-        """See `Files`. ArchiveError if the member remains behind the leader."""
+        """See `Files`. Raises ArchiveError if the member remains behind the leader."""
         deadline = time.monotonic() + _CATCH_UP_TIMEOUT
         while (last := self._client.inspect(self._address).entries) < self._min_entry:
             if time.monotonic() > deadline:
@@ -180,8 +184,9 @@ class _Blocking:
 
 
 def run_on(files: Files, flow: Callable[[LogFiles], Flow[T]]) -> T:
-    """Run a flow of `log_files` on files that block; FileDamaged in place of `Damaged`."""
+    """Run a flow of `log_files` on files that block. Raises FileDamaged in place of `Damaged`."""
     try:
+        # `_Blocking` never yields, so the flow ends in its first step.
         next(flow(_Blocking(files)))
     except StopIteration as end:
         result: T = end.value
@@ -196,7 +201,10 @@ def segment_at(files: Files, entry: int, **options: Any) -> SegmentData | None:
 
 
 def read_packed(files: Files, name: str) -> PackedSegment:
-    """Read a history file that is one packed segment; FileDamaged or FileNotFoundError."""
+    """Read a history file that is one packed segment.
+
+    Raises FileDamaged if it fails its checksum, and FileNotFoundError if it is missing.
+    """
     content = files.read(name)
     while True:
         try:
@@ -208,7 +216,7 @@ def read_packed(files: Files, name: str) -> PackedSegment:
 
 
 def decode_packed(files: Files, name: str, content: bytes) -> PackedSegment:
-    """Decode the content of a history file; or raise FileDamaged."""
+    """Decode the content of a history file. Raises FileDamaged if it fails its checksum."""
     try:
         return PackedSegment.decode(Codec().decode(name, content))
     except ArchiveError:
@@ -239,11 +247,14 @@ class LogReader:
 
         Stops at `until`, at the current end of the log, or after `limit` bytes of pages.
         Each entry of a large transaction comes by itself, even if that is never committed.
-        LogCut if the entry after `after` is no longer there, FileDamaged if it is in a damaged
-        file, unless that is an open segment.
+        Raises LogCut if the entry after `after` is no longer there, and FileDamaged if it is in a
+        damaged file, unless that is an open segment.
         """
         transactions: list[Transaction] = []
-        last, size, self._listed = after, 0, []
+        last = after
+        size = 0
+        self._listed = []
+
         while last < until and size < limit:
             before = last
             try:
@@ -254,12 +265,13 @@ class LogReader:
                 break  # the caller may need no more than this
             if last == before:
                 break
+
             transactions += batch
             size += sum(len(each.pages) for each in batch) * PAGE
         return last, transactions
 
     def _next(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
-        """Read from the file that has the next entry; LogCut if none can have it."""
+        """Read from the file that has the next entry. Raises LogCut if no file can have it."""
         segment = self._fetch(after + 1)
         if segment is None:
             raise LogCut(f"the log no longer has the entries after entry {after}")
@@ -301,7 +313,8 @@ class LogReader:
         self, segment: SegmentData, after: int, until: int, limit: int
     ) -> tuple[int, list[Transaction]]:
         wanted: list[Transaction] = []
-        size, last = 0, after
+        size = 0
+        last = after
         try:
             for position, entries in segment.batches(self._checksum):
                 for entry in entries:
@@ -309,7 +322,9 @@ class LogReader:
                         last = entry.index
                         size += len(entry.content)
                         transaction = log.read_transaction(entry)
-                        wanted += [transaction] if transaction else []
+                        if transaction:
+                            wanted.append(transaction)
+
                 if entries[-1].index > until:
                     break
                 self._cursor = segment.name, segment.first, position

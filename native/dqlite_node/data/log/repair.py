@@ -34,7 +34,8 @@ class _Torn(NamedTuple):
 
     def is_damaged(self) -> bool:
         """Whether no interrupted write explains it."""
-        own, members = read_identity(self.path.parent), read_cluster(self.path.parent)
+        own = read_identity(self.path.parent)
+        members = read_cluster(self.path.parent)
         voters = [each.id for each in members if each.role == Role.VOTER]
         is_sole_voter = own is not None and voters == [own.id]
         start = max(self.size, len(_VERSION))
@@ -44,32 +45,39 @@ class _Torn(NamedTuple):
 def repair_log(
     directory: Path, saved: int, acknowledged: int, *, drops_damage: bool = False
 ) -> None:
-    """Make the segments contiguous; the caller syncs the directory. NodeStartError for damage.
+    """Make the segments contiguous. The caller syncs the directory.
 
     `saved`: the last entry that the databases' files have. `acknowledged`: one that is known to
     have been on the disk, or 0. `drops_damage`: also cut off an end that no power cut explains.
+    Raises NodeStartError if the log is damaged.
     """
     _drop_duplicates(directory, saved)
-    saved = max(saved, (newest_snapshot(directory) or (0,))[0])
+    if snapshot := newest_snapshot(directory):
+        saved = max(saved, snapshot[0])
+
     closed = closed_segments(directory)
     if closed and closed[0].first > 1 and not saved:
         raise damaged(directory, "the file base/mark is missing, or the beginning of its log")
+
     last = saved
     for segment in closed:
         if segment.first > last + 1:
             raise _gap_error(directory, last + 1, segment.first - 1)
         last = max(last, segment.last)
+
     count, torn = _read_open_segments(directory)
     if count:
         last = (closed[-1].last if closed else saved) + count
     needed = max(saved, acknowledged)
     if 0 < last < needed:
         raise torn.error() if torn else _gap_error(directory, last + 1, needed)
+
     if torn:
         if not drops_damage and torn.is_damaged():
             raise torn.error()
         _log.warning("%s ends in an unfinished write, dropped from byte %d", torn.path, torn.size)
         os.truncate(torn.path, torn.size)
+
     if closed and closed[-1].last < saved and not count:
         for segment in closed:  # as libdqlite does when a leader has sent it a snapshot
             segment.path.unlink()
@@ -95,6 +103,7 @@ def _drop_duplicates(directory: Path, saved: int) -> None:
         if longer.last + 1 in firsts and shorter.last + 1 not in firsts:
             shorter.path.unlink(missing_ok=True)
             continue
+
         if saved > shorter.last:  # an earlier version has continued with both
             _log.error(
                 "%s has entries that were never committed, and the databases may have them: stop"
@@ -106,13 +115,17 @@ def _drop_duplicates(directory: Path, saved: int) -> None:
 
 def _read_open_segments(directory: Path) -> tuple[int, _Torn | None]:
     """Return the number of their entries, and where a write seems not to have ended."""
-    entries, torn = 0, None
+    entries = 0
+    torn = None
     for path in open_segments(directory):
         content = read_whole(path)
         size, count = intact(content)
         if count and torn:  # the next write begins when the last one has ended
             raise torn.error()
         entries += count
-        if not torn and (content[size:] if count else content.removeprefix(_VERSION)).strip(b"\0"):
-            torn = _Torn(path, size if count else 0)
+
+        if not torn:
+            rest = content[size:] if count else content.removeprefix(_VERSION)
+            if rest.strip(b"\0"):
+                torn = _Torn(path, size if count else 0)
     return entries, torn

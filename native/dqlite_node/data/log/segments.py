@@ -53,11 +53,13 @@ class Metadata(NamedTuple):
 
 def read_metadata(directory: Path) -> dict[Path, Metadata]:
     """Read term and vote as libdqlite does, which ignores a file that is too short."""
-    return {
-        path: Metadata(*METADATA.unpack_from(content))
-        for path in map(directory.joinpath, METADATA_FILES)
-        if path.exists() and len(content := read_whole(path)) >= METADATA.size
-    }
+    metadata = {}
+    for path in map(directory.joinpath, METADATA_FILES):
+        if path.exists():
+            content = read_whole(path)
+            if len(content) >= METADATA.size:
+                metadata[path] = Metadata(*METADATA.unpack_from(content))
+    return metadata
 
 
 def closed_segments(directory: Path) -> list[Segment]:
@@ -73,7 +75,7 @@ def open_segments(directory: Path) -> list[Path]:
 
 
 def read_segment(segment: Segment) -> Iterator[log.Entry]:
-    """Read a closed segment; NodeStartError if it is damaged."""
+    """Read a closed segment. Raises NodeStartError if it is damaged."""
     first, last, path = segment
     data = SegmentData(path.name, first, last, first_batch(path.name, first), read_whole(path))
     try:
@@ -90,11 +92,12 @@ def write_segment(directory: Path, entries: Sequence[log.Entry]) -> None:
 
 
 def infer_committed(segments: Sequence[Segment]) -> int:
-    """Return the last entry that the chunks in these segments prove committed; 0 for none.
+    """Return the last entry that the chunks in these segments prove committed, or 0 for none.
 
     Without this, a member that has lost `base/committed` would load a whole transaction at startup.
     """
-    committed, assembly = 0, log.ChunkTracker()
+    committed = 0
+    assembly = log.ChunkTracker()
     with suppress(NodeStartError):  # libdqlite reports the damage, or drops the log from there
         for entry in chain.from_iterable(map(read_segment, segments)):
             with suppress(log.MissingChunks):  # the transaction began before these segments
@@ -120,9 +123,11 @@ def encode_members(members: Iterable[NodeInfo]) -> bytes:
 
 
 def member_ids(content: bytes) -> list[int]:
-    """Return the ids in what `encode_members` gives; none for no bytes."""
-    ids, at = [], 9
+    """Return the ids in what `encode_members` gives, or none for no bytes."""
+    ids = []
+    at = 9  # after the version's byte, and 8 bytes for the number of members
     for _ in range(int.from_bytes(content[1:at], "little")):
         ids.append(int.from_bytes(content[at : at + 8], "little"))
+        # Skip the address, the zero that ends it, and the role.
         at = content.index(b"\0", at + 8) + 2
     return ids

@@ -27,7 +27,9 @@ _BATCH_PAGES = 256  #: pages that are read at a time
 _MAX_NAME = 1024  #: bytes
 _NUMBERS = struct.Struct("<QQ")
 _META = struct.Struct("<4Q")  #: format, checksum, entry with the list of members, its size
-_LOG_HEADER, _FRAME_HEADER = 32, 24  #: of the log that libdqlite 1.16 and older wrote
+#: Bytes of the headers in the log that libdqlite 1.16 and older wrote.
+_LOG_HEADER = 32
+_FRAME_HEADER = 24
 #: Whether a snapshot is compressed, by its first bytes: an LZ4 frame, or libdqlite's own header.
 _IS_COMPRESSED = {b"\x04\x22\x4d\x18": True, b"\x01\x00\x00\x00": False}
 
@@ -36,14 +38,15 @@ def newest_snapshot(directory: Path) -> tuple[int, Path] | None:
     """Return the index of the last log entry in the newest snapshot, and its file.
 
     It consists of `snapshot-TERM-INDEX-TIME.meta` and, written later, a file without `.meta`.
-    None if there is no complete snapshot. One that only names files, which a member that was killed
-    during its start leaves behind, does not count.
+    Returns None if there is no complete snapshot. One that only names files, which a member that
+    was killed during its start leaves behind, does not count.
     """
     files = [path.with_suffix("") for path in directory.glob("snapshot-*.meta")]
     files = [path for path in files if SNAPSHOT.fullmatch(path.name)]
     whole = [path for path in files if path.exists() and _has_databases(path)]
     if not whole:
         return None
+
     newest = max(whole, key=lambda path: [int(part) for part in path.name.split("-")[1:]])
     return int(newest.name.split("-")[2]), newest
 
@@ -56,7 +59,7 @@ def _has_databases(path: Path) -> bool:
 def drop_newest_snapshot(directory: Path) -> tuple[int, Path] | None:
     """Remove the newest snapshot, and return what `newest_snapshot` did.
 
-    None if there is no older one, from which the log could continue.
+    Removes nothing and returns None if there is no older one, from which the log could continue.
     """
     newest = newest_snapshot(directory)
     if newest is None or len(list(directory.glob("snapshot-*.meta"))) == 1:
@@ -74,13 +77,18 @@ class Snapshot:
     """
 
     def __init__(self, path: Path) -> None:
-        """`path`: of the file without `.meta`. NodeStartError if that one is damaged."""
+        """`path`: of the file without `.meta`.
+
+        Raises NodeStartError if the `.meta` file is damaged.
+        """
         self._path = path
         self.term, self.index = map(int, path.name.split("-")[1:3])
+
         meta = path.with_name(f"{path.name}.meta")
         content = read_whole(meta)
         if len(content) < _META.size:
             raise damaged(meta, "it is cut short")
+
         _, stored, self.config_index, size = _META.unpack_from(content)
         self.configuration = content[_META.size : _META.size + size]
         if checksum(content[16 : _META.size + size]) != stored:
@@ -89,13 +97,14 @@ class Snapshot:
     def databases(self) -> Iterator[tuple[str, Iterator[tuple[int, bytes]]]]:
         """Read the databases in turn: the name, and chunks with the number of their first page.
 
-        NodeStartError if the file does not match its headers.
+        Raises NodeStartError if the file does not match its headers.
         """
         with reading(self._path), self._opened() as file:
             length = os.fstat(file.fileno()).st_size
             version, count = _NUMBERS.unpack(self._read(file, _NUMBERS.size))
             if version != 1:
                 raise damaged(self._path, "it does not begin like a snapshot")
+
             for _ in range(count):
                 name = b""
                 while b"\0" not in name and len(name) < _MAX_NAME:
@@ -104,6 +113,7 @@ class Snapshot:
                 end = file.tell() + size + log_size
                 if end > length:
                     raise damaged(self._path, "it is cut short")
+
                 yield (
                     name.split(b"\0", 1)[0].decode(errors="surrogateescape"),
                     self._pages(file, size, log_size),
@@ -132,6 +142,7 @@ class Snapshot:
             file.seek(0)
             return file
         file.close()
+
         plain = temporary_file(self._path.parent)
         unpack(self._path, plain.fileno())
         plain.seek(0)

@@ -18,7 +18,8 @@ from dqlite_node.data.log.segments import read_metadata
 def stale_open_segments(directory: Path, names: Iterable[str]) -> list[str]:
     """Return the open segments among `names` that are not newer than the log before them."""
     closed, opened = Segments.of(names)
-    stale, newest = [], None
+    stale = []
+    newest = None
     for name in opened:
         if first := next(_timestamps(directory / name), None):
             newest = newest or _last_timestamp(directory, closed)
@@ -31,7 +32,8 @@ def stale_open_segments(directory: Path, names: Iterable[str]) -> list[str]:
 
 def stale_closed_segments(names: Iterable[str], saved: int) -> list[str]:
     """Return the segments up to the entry `saved` that a member had merged or deleted."""
-    stale, first = [], None
+    stale = []
+    first = None
     for each in sorted(Segments.of(names).closed, key=lambda each: (-each.last, each.first)):
         if first in (None, each.last + 1) or each.last > saved:
             first = each.first

@@ -30,10 +30,12 @@ def may_be_torn(content: bytes, start: int, *, is_sole_voter: bool) -> bool:
     end = batch_end(content, start, checksum)
     if not _may_lack_sectors(content, start, end):
         return False
+
     expected, count = _HEADER.unpack_from(content, start) if end else (0, 0)
     data = memoryview(content)[start + _HEADER.size + count * _ENTRY_SIZE : end]
     if not _shows_commit(data, memoryview(content)[start:]):
         return True
+
     # A sole voter commits only what its own disk has. Others may get many commits in one write.
     return not (is_sole_voter or _has_one_wrong_byte(data, expected))
 
@@ -43,10 +45,11 @@ def _may_lack_sectors(content: bytes, start: int, end: int) -> bool:
     if not end:  # then the sector has to be one of the header
         listed = _ENTRIES.match(content, start + _HEADER.size)
         end = (listed.end() if listed else start + _HEADER.size) + _ENTRY_SIZE
-    return len(content.rstrip(b"\0")) < end or not all(
-        content[max(at, start) : at + _SECTOR].strip(b"\0")
-        for at in range(start - start % _SECTOR, end, _SECTOR)
-    )
+    if len(content.rstrip(b"\0")) < end:
+        return True
+
+    sectors = range(start - start % _SECTOR, end, _SECTOR)
+    return not all(content[max(at, start) : at + _SECTOR].strip(b"\0") for at in sectors)
 
 
 def _shows_commit(data: memoryview, rest: memoryview) -> bool:
@@ -59,6 +62,7 @@ def _shows_commit(data: memoryview, rest: memoryview) -> bool:
         broken = read_transaction(Entry(0, 0, COMMAND, data))
         if broken and broken.at and broken.pages and broken.commits:
             commits[broken.database] = 1
+
     for match in _BEFORE_BATCH.finditer(rest):
         _, entries = next(read_batches(rest[match.start() :], 0, checksum), (0, []))
         transactions = filter(None, map(read_transaction, entries))
@@ -70,6 +74,7 @@ def _has_one_wrong_byte(data: memoryview, expected: int) -> bool:
     """Whether another value of one byte gives the checksum, and no lost sector had that byte."""
     if len(data) > _MAX_SEARCHED:
         return False
+
     # The difference of two CRCs is the CRC of the difference, which this computes backwards.
     difference = checksum(data) ^ expected
     for at in reversed(range(len(data))):

@@ -30,18 +30,21 @@ from dqlite_node.data.directory.file_names import BOOTSTRAP_FILE, METADATA_FILES
 def bootstrap_cluster(identity: Identity, directory: Path) -> None:
     """Turn the directory of a joining member into that of a cluster with one voter.
 
-    NodeError if libdqlite refuses. After any error, call `undo_bootstrap` before libdqlite runs.
+    Raises NodeError if libdqlite refuses. After any error, call `undo_bootstrap` before libdqlite
+    runs.
     """
     if has_log(directory):  # of an earlier member whose metadata is gone
         quarantine(directory)
     set_flag(directory / BOOTSTRAP_FILE)
     remove_data(directory)
+
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.bind("@")  # where nobody else can connect
         handle.start()
         handle.stop()
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.recover(identity.id, identity.address)
+
     write_identity(directory, identity)
     end_join(directory)
     clear_flag(directory / BOOTSTRAP_FILE)

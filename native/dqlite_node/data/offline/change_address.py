@@ -30,12 +30,14 @@ from dqlite_node.settings import Settings
 
 
 def is_alone(directory: Path, identity: Identity) -> bool:
-    """Whether the member is the only one of its cluster, by its log; NodeStartError if damaged.
+    """Whether the member is the only one of its cluster, by its log.
 
     The list in `cluster.yaml` may lack a member that has just joined.
+    Raises NodeStartError if a file that this needs is damaged.
     """
     if not has_data(directory) or is_joining(directory) or read_successor(directory, identity.id):
         return False
+
     record = Base(directory).checkpoint
     closed = (read_segment(each) for each in closed_segments(directory) if each.last > record.index)
     opened = (read_entries(read_whole(each), 0, checksum) for each in open_segments(directory))
@@ -52,14 +54,19 @@ def is_moving(directory: Path) -> bool:
 
 
 def move(settings: Settings, new: Identity) -> None:
-    """Let the only member continue under another identity; NodeError if libdqlite refuses."""
+    """Let the only member continue under another identity.
+
+    Raises NodeError if libdqlite refuses.
+    """
     directory = Path(settings.data_dir)
     set_flag(directory / MOVING_FILE)
+
     # A recovered or restored cluster still has to stop the members of the one that it replaces.
     origin = read_origin(directory, None)
     origin = origin or replace(Origin.begin(MOVED, 0, [], []), is_pending=False)
     # Its archive knows it by the old id.
     source = Source(cluster_ids(directory), last_tick(LocalFiles(directory)).at)
     origin = replace(origin, founder=new.id if origin.founder else 0).with_sources(source)
+
     make_sole_member(directory, new, 1, origin, History.of(settings))
     clear_flag(directory / MOVING_FILE)

@@ -41,7 +41,7 @@ def install_copy(
     is_damaged: bool = False,
     keeps_old: bool = False,
 ) -> bool:
-    """Replace the member's data with the folder `copy`; False if its own log goes further.
+    """Replace the member's data with the folder `copy`. Return False if its own log goes further.
 
     `committed`: the last entry that the copied member knew to be committed.
     Others may count on each entry that this member has: without them it must not continue.
@@ -51,17 +51,21 @@ def install_copy(
     saved = _checkpoint_index(directory)
     if is_damaged:  # libdqlite has not read this log yet
         repair_log(directory, saved, 0)
+
     reached = min(committed, Base(copy).last_entry)
     has_more = Base(directory).last_entry_after(saved) > reached
     if has_more and not (is_damaged and _keep_later_entries(directory, copy, reached)):
         return False
+
     for path in open_segments(copy):  # their entries' indexes are unknown
         path.unlink()
     (copy / OLD_DATA_FILE).touch()
     sync_tree(copy)
+
     check_not_foreign(directory / NEXT)
     if keeps_old:
         link_to_quarantine(directory)
+    # After this rename, the next start completes an interrupted installation.
     copy.rename(directory / NEXT)
     finish_install(directory)
     return True
@@ -78,21 +82,25 @@ def _checkpoint_index(directory: Path) -> int:
 
 
 def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
-    """Append the member's later entries to the copy's log if needed; False if there is a gap.
+    """Append the member's later entries to the copy's log if needed.
 
     `reached`: the last entry of the copy that is known to be committed. Up to there the copy's log
     counts: the member's own may be damaged, or have other entries under the same numbers.
+    Returns False if there is a gap between the two logs.
     """
     saved = _checkpoint_index(directory)
     if reached > saved and _term(directory, reached) != _term(copy, reached):
         return True  # what follows an entry that another leader has replaced is never committed
+
     closed = closed_segments(directory)
     if (closed[0].first if closed else saved + 1) > reached + 1:
         return False
+
     for segment in (each for each in closed_segments(copy) if each.last > reached):
         committed = [each for each in read_segment(segment) if each.index <= reached]
         segment.path.unlink()
         write_segment(copy, committed)
+
     for entries in _segments(directory, reached + 1):
         write_segment(copy, [each for each in entries if each.index > reached])
     Base(copy).note_committed(max(reached, saved))
@@ -128,18 +136,21 @@ def finish_install(directory: Path) -> None:
     """Complete the installation of a copy, if one has begun."""
     if not is_unfinished(directory):
         return
+
     new = directory / NEXT
     if (new / OLD_DATA_FILE).exists():
         sync(directory)  # for the name `next`, even if the member was killed after the renaming
         segments = closed_segments(new)
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
         _raise_term(directory, max([Base(new).checkpoint.term, *terms]))
+
         for name in (BASE, HISTORY):
             remove_own(directory / name)
         for path in log_files(directory):
             path.unlink()
         sync(directory)
         clear_flag(new / OLD_DATA_FILE)
+
     for path in new.iterdir():
         if path.is_dir():  # a member that runs on after an error has begun another one
             shutil.rmtree(directory / path.name, ignore_errors=True)

@@ -31,20 +31,22 @@ def merge_segments(directory: Path) -> None:
         # The last one stays, since it tells which entries the open segments have.
         old = [each for each in closed_segments(directory)[:-1] if each.last <= saved]
         groups = [group for group in _groups(old) if len(group) > 1]
-        for group in groups if sum(map(len, groups)) > MAX_SMALL else ():
-            _merge(directory, group)
+        if sum(map(len, groups)) > MAX_SMALL:
+            for group in groups:
+                _merge(directory, group)
     _install_merged(directory)
 
 
 def _groups(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
-    """Yield consecutive small segments, this many at a time that the result is not small."""
+    """Yield groups of consecutive small segments. A group ends once it is no longer small."""
     group: list[Segment] = []
     size = 0
     for segment in segments:
         weight = segment.weight
         if group and (max(size, weight) >= SMALL or segment.first != group[-1].last + 1):
             yield group
-            group, size = [], 0
+            group = []
+            size = 0
         group.append(segment)
         size += weight
     yield group
@@ -53,7 +55,8 @@ def _groups(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
 def _merge(directory: Path, group: Sequence[Segment]) -> None:
     head, *rest = (read_whole(each.path) for each in group)
     content = head + b"".join(each[log.VERSION_SIZE :] for each in rest)
-    first, last = group[0].first, group[-1].last
+    first = group[0].first
+    last = group[-1].last
     if intact(content) == (len(content), last - first + 1):  # damage stays where it is
         write_file(directory / f"{MERGED}{log.Segment.name_of(first, last)}", content)
 

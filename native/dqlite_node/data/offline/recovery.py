@@ -145,10 +145,12 @@ class Recovery:
         """Check that no member runs, and find the newest intact data; changes nothing."""
         if self._newest is not None and self._newest not in self._directories:
             raise RecoveryError(f"{self._newest} is not among the directories given")
+
         for directory in self._directories:
             self._lock(directory)
         survivors = [self._inspect(directory) for directory in self._directories]
         self._check_all_stopped(survivors)
+
         for survivor in survivors:
             self._report(f"found {describe(survivor)}")
         chosen = self._choose(survivors)
@@ -165,14 +167,17 @@ class Recovery:
             copy.rename(backup)
         sync(backup.parent)
         self._report(f"copied {chosen.directory} to {backup}")
+
         try:
             identity = self._recover(chosen)
         finally:
             keep_owner(chosen.directory)
+
         for directory in self._directories:
             if directory != chosen.directory:
                 _move(directory, _backup_path(directory, suffix))
                 self._report(f"moved {directory} to {_backup_path(directory, suffix)}")
+
         for line in next_steps(chosen, identity):
             self._report(line)
 
@@ -193,6 +198,7 @@ class Recovery:
         history = History(chosen.directory, sys.maxsize, None)
         if self._drops_damaged:
             _read(chosen.identity, chosen.directory, history, drops_damaged=True)
+
         identity = Identity(self._id, self._address or chosen.identity.address, int(Role.VOTER))
         make_sole_member(chosen.directory, identity, chosen.last[0], self._origin(chosen), history)
         self._report(f"made member {identity.id} at {identity.address} the only one of its cluster")
@@ -205,8 +211,10 @@ class Recovery:
         sources = [Source(cluster_ids(chosen.directory), chosen.last_commit.at)]
         with suppress(NodeError):  # a damaged file
             if earlier := read_origin(chosen.directory, None):
-                ids, addresses = [*earlier.ids, *ids], [*earlier.addresses, *addresses]
+                ids = [*earlier.ids, *ids]
+                addresses = [*earlier.addresses, *addresses]
                 sources = [*earlier.sources, *sources]
+
         kept = [each for each in addresses if each not in self._gone]
         return Origin.begin(RECOVERED, self._id, ids, kept).with_sources(*sources)
 
@@ -224,6 +232,7 @@ class Recovery:
             raise RecoveryError(f"there is no directory {directory}")
         if not (has_data(directory) or has_log(directory)):  # before a lock file is made there
             raise RecoveryError(f"{directory} has no member's data")
+
         prepare_directory(directory)
         self._resources.callback(DirectoryLock(directory).release)
         keep_owner(directory)
@@ -249,12 +258,12 @@ class Recovery:
         chosen = next(each for each in best if self._newest in (None, each.directory))
         if not chosen.blocker:
             return chosen
+
         intact = next((each for each in best if not each.blocker), None)
-        other = (
-            f"use --newest {intact.directory}, which loses what only {chosen.directory} has"
-            if intact
-            else "recover another member's directory"
-        )
+        if intact:
+            other = f"use --newest {intact.directory}, which loses what only {chosen.directory} has"
+        else:
+            other = "recover another member's directory"
         raise RecoveryError(
             f"a member could not start in {chosen.directory}: {chosen.blocker}",
             hint=f"{other}; or use --drop-damaged to continue with what is left of it",
@@ -267,6 +276,7 @@ class Recovery:
             raise RecoveryError(f"{directory} has no member's data")
         check_reserved_names(directory)
         check_not_mixed(directory)
+
         # libdqlite may change the files when it reads the log, so it gets a copy.
         with _copied(directory) as copy:
             open_for_changes(copy)
@@ -287,7 +297,9 @@ class Recovery:
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
-            replacement, state = read_resync(copy), trust(read_copy_status(copy).profile)
+
+            replacement = read_resync(copy)
+            state = trust(read_copy_status(copy).profile)
             return Survivor(
                 directory,
                 identity,
@@ -313,7 +325,8 @@ class Recovery:
         except NodeError as error:
             if self._drops_damaged:
                 raise
-            claimed, reason = Base(copy).last_entry, _damaged_segment(copy)
+            claimed = Base(copy).last_entry
+            reason = _damaged_segment(copy)
             (term, index), lost = _read(identity, copy, drops_damaged=True)
             reason = reason or ", ".join(lost) or error.message
             return (term, max(index, claimed)), (), f"the log cannot be read: {reason}"
@@ -382,10 +395,12 @@ def make_sole_member(
         write_lineage(directory, identity.id, origin)  # first: it must never serve without that
     for path in own_files(directory):
         sync_tree(path)
+
     with _handle(identity, directory, history) as handle:
         handle.recover(identity.id, identity.address)
     if not has_data(directory):
         restore_metadata(directory, term)
+
     write_identity(directory, identity)
     end_join(directory)
     clear_resync(directory)
@@ -423,6 +438,7 @@ def describe(survivor: Survivor) -> str:
     if survivor.state in (Trust.DISPUTED, Trust.SUSPECT):
         warning += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {e}" for e in (survivor.blocker, survivor.damaged_segment) if e)
+
     at, offset = survivor.last_commit
     when = f", last commit {format_time((at + (offset or 0)) / 1e6)}" if at else ""
     log = f"log term {term}, index {index}{when}"
@@ -442,9 +458,10 @@ def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:
 
 @contextmanager
 def _copied(directory: Path) -> Iterator[Path]:
-    """Yield a temporary copy of a locked directory; RecoveryError if that fails.
+    """Yield a temporary copy of a locked directory.
 
     It always has the same name, so that the next run removes what a kill has left.
+    Raises RecoveryError if the directory cannot be copied.
     """
     copy = _backup_path(directory, ".backup-unfinished")
     shutil.rmtree(copy, ignore_errors=True)

@@ -46,20 +46,25 @@ def _shorten(directory: Path) -> list[str]:
     ends = [segment.last for segment in closed_segments(directory)]
     opened = open_segments(directory)
     segments = [*closed, *opened]
-    saved = max((newest_snapshot(directory) or (0,))[0], Base(directory).checkpoint.index)
+
+    snapshot = newest_snapshot(directory)
+    saved = max(snapshot[0] if snapshot else 0, Base(directory).checkpoint.index)
     reached = saved
+
     if opened and ends and ends[-1] < saved and not newest_snapshot(directory):
         # The last closed ones are lost, without which nobody knows what entries follow.
         names = [path.name for path in opened if intact(read_whole(path))[1]]
         for path in opened:
             path.unlink()
         return names + _shorten(directory)
+
     for number, path in enumerate(segments):
         content = read_whole(path)
         size, entries = intact(content)
         if path in closed:
             first, last = map(int, path.name.split("-"))
-            entries = entries if first <= reached + 1 else 0  # the file before it is lost
+            if first > reached + 1:  # the file before it is lost
+                entries = 0
             reached = max(reached, last)
             is_whole = entries == last - first + 1
             kept = directory / Segment.name_of(first, first + entries - 1)
@@ -71,10 +76,13 @@ def _shorten(directory: Path) -> list[str]:
         else:
             is_whole = not content[size:].strip(b"\0")
             kept = path
+
         if not is_whole:
             os.truncate(path, size)
             path.rename(kept)
-            for later in segments[number + 1 :] if entries else [kept, *segments[number + 1 :]]:
+            if not entries:
+                kept.unlink()
+            for later in segments[number + 1 :]:
                 later.unlink()
             return [each.name for each in segments[number:]]
     return []
