@@ -83,6 +83,12 @@ def _trim_free(databases: Sequence[str]) -> tuple[str, ...]:
     return tuple(databases[:end])
 
 
+def _segments_in_batch(sizes: Iterable[int]) -> int:
+    """Return how many segments, from the first on, fit into BATCH_BYTES, but at least one."""
+    fitting = sum(total <= BATCH_BYTES for total in accumulate(sizes))
+    return max(fitting, 1)
+
+
 class PageStore(Protocol):
     """The page store of a running member, which reads the files while the base changes them."""
 
@@ -199,7 +205,7 @@ class Base:
         sizes = [each.weight for each in new if each.last <= committed]
         if not sizes or sum(sizes) < lag:
             return False
-        count = max(sum(size <= BATCH_BYTES for size in accumulate(sizes)), 1)
+        count = _segments_in_batch(sizes)
         return self._advance(record, new, new[count - 1].last, committed)
 
     @property
@@ -495,8 +501,8 @@ class Base:
             if record.index < record.begun:  # in one go, to match the history's undo file
                 target = record.begun
             elif new and new[0].first <= record.index + 1:
-                sizes = accumulate(each.path.stat().st_size for each in new)
-                target = min(last, new[max(sum(size <= BATCH_BYTES for size in sizes), 1) - 1].last)
+                count = _segments_in_batch(each.path.stat().st_size for each in new)
+                target = min(last, new[count - 1].last)
             else:
                 break
 
