@@ -31,10 +31,11 @@ def start_functions(names: tuple[str, ...]) -> tuple[tuple[Function, ...], int]:
     """Import the functions `names` in a process of their own; see `Node` for their form.
 
     Returns what was registered, and the descriptor to which the C part sends a socket for each
-    process that it needs. NodeError if one cannot be imported.
+    process that it needs. Raises NodeError if one cannot be imported.
     """
     if not names:
         return (), -1
+
     ours, theirs = socket.socketpair()
     process, functions = _start(names, theirs)
     threading.Thread(
@@ -50,6 +51,7 @@ def _start(
     # See `control.spawning`. A program of 0.2.0, which was upgraded while it ran, gives one path.
     of_program = sys.argv[sys.argv.index("") + 1 :] if "" in sys.argv else own
     words = [str(channel.fileno()), json.dumps(names), *own, "", *of_program]
+
     process = subprocess.Popen(
         [sys.executable, "-c", _SERVER, *words],
         stdin=subprocess.DEVNULL,
@@ -57,6 +59,7 @@ def _start(
         cwd="/",
         pass_fds=[channel.fileno()],
     )
+
     assert process.stdout is not None  # noqa: S101 - stdout=PIPE
     with process.stdout as lines:
         answer = json.loads(lines.readline() or '{"error": "their process has ended"}')
@@ -66,6 +69,7 @@ def _start(
             f"the SQL functions {', '.join(names)} cannot be loaded: {answer['error']}",
             hint="the member's Python must be able to import their modules",
         )
+
     return process, tuple(Function(*each) for each in answer["functions"])
 
 
@@ -80,11 +84,13 @@ def _supervise(
         status = process.wait()
         _log.error("the process of the SQL functions has ended (status %d)", status)
         time.sleep(RESTART_DELAY)
+
         try:
             process, reloaded = _start(names, channel)
         except (NodeError, OSError) as error:
             _log.error("%s", error)
             continue
+
         if reloaded != functions:
             # Requests name functions by their index in the list.
             _log.error("the SQL functions have changed: restart the member to use them")

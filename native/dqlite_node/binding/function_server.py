@@ -40,7 +40,8 @@ SHORT_NAMES = {
 }
 CALL, STEP, INVERSE, VALUE, FINAL, COMPARE = range(6)
 _REQUEST = struct.Struct("=IIq")
-_VALUE, _REAL = struct.Struct("=Bq"), struct.Struct("=Bd")
+_VALUE = struct.Struct("=Bq")
+_REAL = struct.Struct("=Bd")
 _ERROR, _INTEGER, _FLOAT, _TEXT, _BLOB, _NULL = range(6)
 _NICENESS = 5  # lets the members of this machine go first
 _SET_PARENT_DEATH_SIGNAL = 1  # an option of prctl()
@@ -110,9 +111,12 @@ def load(names: list[str]) -> list[tuple[Function, Any]]:
 
 
 def _load(registry: Registry, text: str) -> None:
+    # The forms are PATH for a `register` function, NAME=PATH for a collation, and NAME/COUNT=PATH
+    # for a single function.
     single, _, path = SHORT_NAMES.get(text, text).rpartition("=")
     target = _imported(path)
     name, slash, count = single.partition("/")
+
     if not single:
         target(registry)
     elif not slash:
@@ -122,7 +126,8 @@ def _load(registry: Registry, text: str) -> None:
         if isinstance(target, type) and hasattr(target, "step"):
             kind = WINDOW if hasattr(target, "inverse") else AGGREGATE
         number = count.removesuffix("/deterministic")
-        registry.add(Function(name, int(number), kind, number != count), target)
+        is_deterministic = number != count
+        registry.add(Function(name, int(number), kind, is_deterministic), target)
 
 
 def _imported(path: str) -> Any:
@@ -143,7 +148,8 @@ def decode(data: bytes) -> Iterator[Any]:
     offset = 0
     while offset < len(data):
         kind, content = _VALUE.unpack_from(data, offset)
-        start = offset = offset + _VALUE.size
+        offset += _VALUE.size
+        start = offset
         if kind == _INTEGER:
             yield content
         elif kind == _FLOAT:
@@ -157,7 +163,11 @@ def decode(data: bytes) -> Iterator[Any]:
 
 
 def encode(value: object) -> bytes:
-    """Return the answer with the value of a function; TypeError or OverflowError."""
+    """Return the answer with the value of a function.
+
+    Raises TypeError if SQLite cannot store its type, and OverflowError if an integer needs more
+    than 64 bits.
+    """
     if value is None:
         return _VALUE.pack(_NULL, 0)
     if isinstance(value, int):
@@ -166,7 +176,13 @@ def encode(value: object) -> bytes:
         return _VALUE.pack(_INTEGER, value)
     if isinstance(value, float):
         return _REAL.pack(_FLOAT, value)
-    kind, raw = (_TEXT, value.encode()) if isinstance(value, str) else (_BLOB, _bytes(value))
+
+    if isinstance(value, str):
+        kind = _TEXT
+        raw = value.encode()
+    else:
+        kind = _BLOB
+        raw = _bytes(value)
     return _VALUE.pack(kind, len(raw)) + raw
 
 
@@ -204,7 +220,8 @@ class Worker:
             return failure
         finally:
             if request == FINAL:
-                self._state, self._error = None, b""
+                self._state = None
+                self._error = b""
 
     def _step(self, number: int, request: int, values: bytes) -> None:
         if self._state is None:
@@ -280,16 +297,19 @@ class Workers:
                 self._start(socket.socket(fileno=sockets[0]))
 
     def _start(self, member: socket.socket) -> None:
-        server, pid = os.getpid(), os.fork()
+        server = os.getpid()
+        pid = os.fork()
         if pid == 0:
             _LIBC.prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
-            if os.getppid() != server:
+            if os.getppid() != server:  # the parent ended before `prctl` took effect
                 os._exit(1)
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
             # Other processes' sockets must not stay open here: their end would not be seen.
             for other in (*self._members.values(), self._channel, self._signals, self._signalling):
                 other.close()
+
             os.nice(_NICENESS)
             status = 1
             try:
@@ -297,13 +317,15 @@ class Workers:
                 status = 0
             finally:
                 os._exit(status)
+
         self._members[pid] = member
         self._pids[member.fileno()] = pid
         self._poll.register(member, 0)  # tells only that the member has closed its end
 
     def _forget_ended(self) -> None:
         """Clean up after the processes that have ended."""
-        for pid in [pid for pid in self._members if os.waitpid(pid, os.WNOHANG)[0]]:
+        ended = [pid for pid in self._members if os.waitpid(pid, os.WNOHANG)[0]]
+        for pid in ended:
             with self._members.pop(pid) as member:
                 if self._pids.pop(member.fileno(), None):
                     self._poll.unregister(member)
@@ -315,6 +337,7 @@ def main() -> None:
     channel = socket.socket(fileno=int(sys.argv[1]))
     member = os.dup(1)
     os.dup2(2, 1)  # what the program's modules print is logged
+
     functions: list[tuple[Function, Any]] = []
     answer: dict[str, object]
     try:
@@ -322,10 +345,12 @@ def main() -> None:
         answer = {"functions": [function for function, _ in functions]}
     except Exception as error:  # the program's modules may raise anything
         answer = {"error": f"{type(error).__name__}: {error}"}
+
     with open(member, "w", encoding="utf-8") as lines:
         print(json.dumps(answer), file=lines)
     if "error" in answer:
         sys.exit(1)
+
     gc.freeze()  # keeps memory shared with the processes
     calls: list[Callable[..., Any]] = [call for _, call in functions]
     Workers(channel, calls).run()

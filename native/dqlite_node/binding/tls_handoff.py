@@ -52,34 +52,44 @@ class NativeConnection:
     def __init__(
         self, raw: socket.socket, tunnel: Tunnel | None, received: bytes, who: Admitted
     ) -> None:
-        """Take `raw` and `tunnel`, which the caller must not use any more; else OSError.
+        """Take `raw` and `tunnel`, which the caller must not use any more.
 
         `received`: plain bytes that libdqlite reads first.
+        Raises OSError if there is no memory for the connection; the caller then keeps `raw`.
         """
         ffi, lib = _with_callbacks()
-        self.tunnel, self.who = tunnel, who
+        self.tunnel = tunnel
+        self.who = who
         self.stub_address = f"\0dqlite-gate {raw.fileno()} {secrets.token_hex(8)}"
         self.problem = ""  #: why it has ended, if that is worth a warning
         self._lock = threading.Lock()
+
         texts = {
             "stand_in": self.stub_address[1:],
             "name": who.name.replace("\0", "\\0"),
             "databases": "".join(f"{each}\0" for each in who.databases),
         }
+        # `peer` only points to these buffers, so the attribute has to keep them alive.
         self._fields = {
             field: ffi.new("char[]", text.encode(errors="backslashreplace"))
             for field, text in texts.items()
-        } | {"owner": ffi.new_handle(self)}
-        self._peer = peer = ffi.new("struct member_peer *", self._fields)
-        peer.rights, peer.is_certificate = who.rights, who.is_certificate
+        }
+        self._fields["owner"] = ffi.new_handle(self)
+
+        peer = ffi.new("struct member_peer *", self._fields)
+        self._peer = peer
+        peer.rights = who.rights
+        peer.is_certificate = who.is_certificate
         peer.most_of_host = min(who.max_per_host, 2**31 - 1)
         if who.check_connect is not None:
             peer.check_connect = lib.member_check_connect
+
         if tunnel is not None:
             peer.has_ended = tunnel.has_ended
             peer.ssl = _ssl_pointer(tunnel) if _method == DIRECT else ffi.NULL
             directly = ffi.addressof(lib, "member_convert_directly")
             peer.convert = directly if peer.ssl else lib.member_convert
+
         raw.setblocking(False)
         self._pointer = lib.member_offer_tunnel(raw.fileno(), peer, received, len(received))
         if not self._pointer:
@@ -88,7 +98,10 @@ class NativeConnection:
         _in_use.add(self)
 
     def connect(self, address: str, timeout: float) -> None:
-        """Make libdqlite accept the connection, at its abstract socket `address`; else OSError."""
+        """Make libdqlite accept the connection, at its abstract socket `address`.
+
+        Raises OSError, and aborts the connection, if that socket cannot be reached.
+        """
         try:
             with socket.socket(socket.AF_UNIX) as stub:
                 stub.settimeout(timeout)
@@ -117,7 +130,9 @@ class NativeConnection:
         with self._lock:
             if not self._pointer or not lib.member_free_tunnel(self._pointer):
                 return not self._pointer
-            self._pointer = self.tunnel = None
+
+            self._pointer = None
+            self.tunnel = None
             self._fields.clear()
             _in_use.remove(self)
             if reason := ffi.string(self._peer.response + 2 * WORD):  # the text of a FAILURE
@@ -149,7 +164,8 @@ def _with_callbacks() -> tuple[Any, Any]:
                 result = tunnel.seal(ffi.buffer(data, size))
         except OSError:
             return -1
-        ffi.memmove(out, result, count := min(len(result), limit))
+        count = min(len(result), limit)
+        ffi.memmove(out, result, count)
         return count
 
     def member_check_connect(owner: Any, node_id: int, address: Any, out: Any, limit: int) -> int:
@@ -164,7 +180,7 @@ def _with_callbacks() -> tuple[Any, Any]:
 
 
 def tls_method() -> str:
-    """Return how this process encrypts, in words; "" before `try_direct_calls`."""
+    """Return how this process encrypts, in words, or "" before `try_direct_calls`."""
     return _method
 
 
@@ -185,9 +201,11 @@ def _blocked_reason(make_pair: Callable[[], tuple[Tunnel, Tunnel]]) -> str:
         return f"{SWITCH} is set"
     if sys.implementation.name != "cpython" or sys.version_info[:2] not in TESTED or sys.abiflags:
         return "direct calls to OpenSSL are not tested with this Python"
+
     module = getattr(sys.modules["_ssl"], "__file__", None)
     if not module or not _with_callbacks()[1].member_find_openssl(os.fsencode(module)):
         return "this Python does not export the functions of its OpenSSL"
+
     with suppress(OSError, ValueError):
         if _passes_self_test(*make_pair()):
             return ""
@@ -197,7 +215,8 @@ def _blocked_reason(make_pair: Callable[[], tuple[Tunnel, Tunnel]]) -> str:
 def _passes_self_test(client: Tunnel, server: Tunnel) -> bool:
     ffi, lib = _with_callbacks()
     peer = ffi.new("struct member_peer *", {"ssl": _ssl_pointer(server)})
-    plain, out = os.urandom(RECORD + 1), ffi.new("char[]", 2 * RECORD)
+    plain = os.urandom(RECORD + 1)
+    out = ffi.new("char[]", 2 * RECORD)
 
     def convert(step: int, data: bytes) -> bytes:
         count = lib.member_convert_directly(peer, step, data, len(data), out, len(out))
@@ -216,7 +235,7 @@ def _ssl_pointer(tunnel: Tunnel) -> Any:
     inner = getattr(tunnel.tls, "_sslobj", None)
     if type(inner) is not sys.modules["_ssl"]._SSLSocket:
         return ffi.NULL
+
     its_socket, pointer, context = ffi.cast("uintptr_t *", id(inner) + object.__basicsize__)[0:3]
-    return ffi.cast(
-        "void *", pointer if (its_socket, context) == (0, id(tunnel.tls.context)) else 0
-    )
+    is_as_expected = (its_socket, context) == (0, id(tunnel.tls.context))
+    return ffi.cast("void *", pointer if is_as_expected else 0)
