@@ -57,8 +57,8 @@ def pair_in(directory: Path, name: str) -> Pair:
 def make_authority(directory: Path, *, days: int = AUTHORITY_DAYS) -> tuple[Pair, bool]:
     """Make `ca.pem` and `ca.key` unless they exist; returns them, and whether they are new.
 
-    Creates the directory with mode 0700 if it is missing. NodeError without `cryptography`, or if
-    only one of the two files exists.
+    Creates the directory with mode 0700 if it is missing. Raises NodeError without `cryptography`,
+    or if only one of the two files exists.
     """
     _need_cryptography()
     from cryptography import x509
@@ -73,6 +73,7 @@ def make_authority(directory: Path, *, days: int = AUTHORITY_DAYS) -> tuple[Pair
         )
     if existing:
         return pair, False
+
     key = _new_key()
     name = _name("dqlite authority")
     builder = _builder(name, name, key, days).add_extension(
@@ -94,16 +95,18 @@ def issue(
     """Make a pair signed by the directory's authority; replaces an earlier pair of that name.
 
     `hosts`: host names and IP addresses, required for a member. `ids`: limits a member's
-    certificate to these member ids. NodeError for an unknown role, or a member without host.
+    certificate to these member ids. Raises NodeError for an unknown role, or a member without host.
     """
     _need_cryptography()
     from cryptography import x509
 
     granted = sorted(set(roles))
     _check(name, granted, hosts)
+
     uris = [f"{ROLE_URI}{role}" for role in granted] + [f"{ID_URI}{number}" for number in ids]
     names: list[Any] = [x509.UniformResourceIdentifier(uri) for uri in uris]
     names += [_general_name(host) for host in hosts]
+
     key = _new_key()
     authority, signer = _load(pair_in(directory, AUTHORITY))
     builder = (
@@ -116,6 +119,7 @@ def issue(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
         )
     )
+
     pair = pair_in(directory, name)
     _write(pair, builder, key, signer)
     return pair
@@ -132,7 +136,10 @@ def _check(name: str, roles: list[str], hosts: Sequence[str]) -> None:
 
 
 def _purposes(is_member: bool) -> list[x509.ObjectIdentifier]:
-    """A client's certificate is not valid for servers, so its owner cannot pose as a member."""
+    """Return the purposes for which a certificate is valid.
+
+    A client's certificate is not valid for servers, so its owner cannot pose as a member.
+    """
     from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
 
     servers = [Purpose.SERVER_AUTH] if is_member else []
@@ -231,6 +238,7 @@ def _write(
     private = key.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
+
     for path, content in ((pair.key, private), (pair.cert, certificate.public_bytes(pem))):
         temporary = path.with_name(f".{path.name}.new")
         temporary.unlink(missing_ok=True)
@@ -316,6 +324,7 @@ def certs(
     requests += [(name, ["client"], []) for name in clients]
     requests += [(name, ["client", "backup"], []) for name in backups]
     requests += [(name, ["operator"], []) for name in operators]
+
     try:
         pair, is_new = make_authority(directory)
         click.echo(printable(f"{'made' if is_new else 'kept'} {pair.cert}, {pair.key}"))

@@ -32,7 +32,9 @@ from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.node import Node
 from dqlite_node.process.child import dequeue
 
-CANNOT_START, ENDED, KILLED = 1, 3, 4
+CANNOT_START = 1
+ENDED = 3
+KILLED = 4
 POLL_INTERVAL = 0.1
 
 _log = get_logger("dqlite_node")
@@ -164,6 +166,7 @@ def run(log_level: str, **options: Any) -> None:
         raise click.UsageError("TLS needs a file for both --tls-ca and --tls-cert")
     if "join_role" in explicit:
         explicit["join_role"] = int(explicit["join_role"])
+
     try:
         tls = TLSFiles(**files) if files else None
     except NodeError as error:
@@ -178,12 +181,14 @@ def serve(options: dict[str, Any]) -> int:
         signal.signal(number, lambda number, _: signals.put(number))
     if os.isatty(2):  # the end of a terminal sends SIGHUP, too
         signal.signal(signal.SIGHUP, lambda *_: signals.put(signal.SIGTERM))
+
     try:
         app = Service(**options)
         app.start()
     except NodeError as error:
         _say(f"Error: {error}", err=True)
         return CANNOT_START
+
     status = watch(app, signals)
     notify("STOPPING=1")
     try:
@@ -204,7 +209,8 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
 
     A member that waits for its cluster counts as started: the next machine may wait for that.
     """
-    has_started, reported = False, ""
+    has_started = False
+    reported = ""
     while (number := dequeue(signals, POLL_INTERVAL)) in (None, signal.SIGHUP):
         if number is not None:
             with suppress(NodeNotRunningError):  # it will read them when it starts again
@@ -212,12 +218,14 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
         if app.node.is_lost:
             _say(f"the member has exited unexpectedly: {app.node.crash}", err=True)
             return ENDED
+
         trouble = app.node.trouble
         is_waiting = app.node.status != SERVING and bool(trouble)
         if not has_started and (app.is_ready or is_waiting):
             has_started = True
             _log.info("member %s is %s", app.address, "ready" if app.is_ready else "waiting")
             notify("READY=1")
+
         status = trouble or (f"member {app.id} at {app.address}" if app.is_ready else "")
         if has_started and status not in ("", reported):
             reported = status
@@ -320,6 +328,7 @@ def assign_archive(location: str, member_id: int, key: str | None) -> None:
         is_done = assign(Objects(location, key), member_id, branch)
     except ArchiveError as error:
         raise click.ClickException(printable(str(error), "\n")) from error
+
     if is_done:
         _say(f"the cluster of member {member_id} keeps {location}; the other branches are closed")
     else:

@@ -94,13 +94,13 @@ def engine() -> Iterator[Fact]:
     except NodeError as error:
         yield Fact("libdqlite", "none", f"this machine cannot run a member: {error.message}")
         return
+
     yield Fact("libdqlite", version)
     yield Fact("SQLite for members", sqlite_version())
     yield Fact("memory", f"{total_memory() // _MIB:,} MiB")
     try:
-        yield Fact(
-            "default cache_size", f"{divide(total_memory(), None, None).cache // _MIB:,} MiB"
-        )
+        budget = divide(total_memory(), None, None)
+        yield Fact("default cache_size", f"{budget.cache // _MIB:,} MiB")
     except NodeError as error:
         yield Fact("default cache_size", "none", error.message)
 
@@ -132,6 +132,7 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
     except Error as error:
         yield Fact("members", "unknown", error.details)
         return
+
     is_certain = health.is_known and not health.is_out_of_reach
     unseen = "none" if is_certain else "cannot be reached from here"
     yield Fact("leader", health.leader or unseen)
@@ -142,6 +143,7 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
         if health.voters_wanted:
             yield Fact("voters wanted", health.voters_wanted)
         yield Fact("quorum", health.quorum, _quorum_advice(health))
+
     for member in health.members:
         domain = f", failure domain {member.failure_domain}" if member.failure_domain else ""
         answer = "" if member.round_trip is None else f", {member.round_trip:.1f} ms"
@@ -150,6 +152,7 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
         state = f"{member.role_name}{answer}{domain}{release}{problem}"
         name = f"{member.id} {member.address}" if member.id else member.address
         yield Fact(f"member {name}", state)
+
     for member in health.members:
         if member.cache is not None:
             yield Fact(f"cache of {member.address}", describe_cache(member.cache))
@@ -157,6 +160,7 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
             yield Fact(f"TLS of {member.address}", member.tls_method)
     for commit in health.commits:
         yield Fact(f"COMMIT of {commit.database}", commit.describe())
+
     for warning in health.warnings:
         yield Fact("warning", "", warning)
     if health.leader:
@@ -173,6 +177,7 @@ def statistics(url: Options, timeout: float) -> Iterator[Fact]:
     except Error as error:
         yield Fact("statistics", f"unknown ({error.message})")
         return
+
     if names:
         advice = (
             "queries may take the wrong index of these large tables, which have no statistics:"
@@ -203,6 +208,7 @@ def _quorum_advice(health: Health) -> str:
     if health.voters and health.voters % 2 == 0:
         count = health.voters
         return f"use an odd number of voters: {count} tolerate no more failures than {count - 1}"
+
     voters = [member for member in health.members if member.role == Role.VOTER]
     domains = {member.failure_domain for member in voters if member.failure_domain}
     if len(voters) > 1 and len(domains) == 1 and all(each.failure_domain for each in voters):
@@ -216,11 +222,13 @@ def directory(path: Path) -> Iterator[Fact]:
     from dqlite_node.data.directory.file_names import QUARANTINE
     from dqlite_node.data.directory.secured_flag import is_secured
 
-    data_dir, path = path, member_folder(path)
+    data_dir = path
+    path = member_folder(data_dir)
     if not path.is_dir():
         yield Fact("directory", "not there", f"there is no directory {path}")
         return
     yield _mode(path.stat())
+
     space = contents.disk_space(path, None)
     count = sum(entry.is_file() for entry in path.iterdir())
     low = (
@@ -230,15 +238,18 @@ def directory(path: Path) -> Iterator[Fact]:
     yield Fact("free on disk", free, low)
     many = "many log segments: see the member's log for the reason" if count > _MANY_FILES else ""
     yield Fact("files", f"{count}, {contents.folder_size(path) // _MIB} MiB", many)
+
     older = [entry.stat().st_size for entry in path.glob(f"{QUARANTINE}/**/*") if entry.is_file()]
     if older:
         advice = "data that the member had before it took a new copy: delete it if nobody needs it"
         yield Fact(QUARANTINE, f"{sum(older) // _MIB} MiB", advice)
     if is_secured(path):
         yield Fact("secured", "a member with an address needs its secret or certificate")
+
     if problem := _start_problem(data_dir):
         yield Fact("content", "fails the checks of a start", problem)
         return
+
     identity = contents.read_identity(path)
     if identity is None:
         yield Fact("member", "none was started in this directory")
@@ -250,7 +261,7 @@ def directory(path: Path) -> Iterator[Fact]:
 
 
 def _start_problem(path: Path) -> str:
-    """What a start would find wrong with a data directory, and a hint; "" for nothing."""
+    """Return what a start would find wrong with a data directory, with a hint, or ""."""
     from dqlite_node.process.directory_checks import check_directory
 
     # A running member renames and deletes files while they are read. Real damage persists.
@@ -329,6 +340,7 @@ def doctor(url: Options | None, data_dir: Path | None, timeout: float) -> int:
     if url is not None:
         sections.append(("Target", list(options(url))))
         sections.append(("Cluster", list(cluster(url, timeout))))
+
     for title, facts in sections:
         say(f"## {title}")
         say("")
@@ -336,6 +348,7 @@ def doctor(url: Options | None, data_dir: Path | None, timeout: float) -> int:
             if fact.value != "":
                 say(markdown_message(f"- {fact.name}: {fact.value}"))
         say("")
+
     advice = [fact for _, facts in sections for fact in facts if fact.advice]
     say("## Advice")
     say("")

@@ -25,23 +25,32 @@ def member_flags(command: Command) -> Command:
 
 
 def _flag(spec: Option, hint: Any) -> Callable[[Command], Command]:
-    """A flag that describes its default passes none, so that `App` or the member chooses it."""
+    """Return the decorator that adds the flag for one option, whose type is `hint`.
+
+    A flag that describes its default passes none, so that `App` or the member chooses it.
+    """
     kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
-    kind, flag, text = kinds[0], spec.flag or f"--{spec.name.replace('_', '-')}", spec.description
+    kind = kinds[0]
+    flag = spec.flag or f"--{spec.name.replace('_', '-')}"
+    text = spec.description
     items = get_args(kind)  # of a tuple or a sequence
+
     form: dict[str, Any]
     if kind is bool and NoneType in kinds:
-        flag, form = f"{flag}/--no-{flag[2:]}", {"default": None}
+        flag = f"{flag}/--no-{flag[2:]}"
+        form = {"default": None}
     elif kind is bool:
         form = {"is_flag": True}
     elif spec.choices:
         form = {"type": click.Choice([str(each) for each in spec.choices])}
     elif get_origin(kind) is Sequence:
-        text, form = f"{text} Repeat the flag for each one.", {"type": items[0], "multiple": True}
+        text = f"{text} Repeat the flag for each one."
+        form = {"type": items[0], "multiple": True}
     elif items:
         form = {"type": items[0], "nargs": len(items)}
     else:
         form = {"type": kind}
+
     if default := spec.flag_default or spec.default_text:
         form["show_default"] = default
     elif hint in (int, float):

@@ -108,11 +108,13 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         if not count:
             raise click.ClickException(f"{location} contains no archive")
         say(f"{count} contents are intact")  # scripts look for these words
+
     spans = periods(url, key, most)
     if not spans:
         raise click.ClickException(f"{location} has no history to restore yet")
     for period in spans:
-        first, last = (show_stamp(period.timeline, each) for each in (period.first, period.last))
+        first = show_stamp(period.timeline, period.first)
+        last = show_stamp(period.timeline, period.last)
         say(f"from {first} to {last}")
         if period.has_new_owner:
             say("  another cluster took the archive over")
@@ -123,6 +125,7 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
             say(f"  {which} cannot be restored: {printable(period.limit)}")
         for line in _jumps(period):
             say(f"  {line}")
+
     changes = [(period, each) for period in spans for each in sorted(period.landmarks)]
     rows = [
         (show_stamp(period.timeline, at - 1), printable(database), *_describe(count, kind))
@@ -139,12 +142,15 @@ def _jumps(period: Period) -> Iterator[str]:
     timeline = period.timeline
     for before, after, error in timeline.wrong:
         if after > period.first:
-            first, last = (format_time(timeline.time(each) / 1e6) for each in (before, after))
+            first = format_time(timeline.time(before) / 1e6)
+            last = format_time(timeline.time(after) / 1e6)
             how = f"{duration(error)} {'ahead' if error > 0 else 'behind'}"
             yield f"the leader's clock was {how} between {first} and {last}"
+
     for jump in timeline.open:
         if jump.at > period.first:
-            old, new = (format_time(e / 1e6) for e in (jump.before + jump.old, jump.at + jump.new))
+            old = format_time((jump.before + jump.old) / 1e6)
+            new = format_time((jump.at + jump.new) / 1e6)
             how = f"{'ahead' if jump.step > 0 else 'back'} by {duration(jump.step)}"
             yield f"the leader's clock jumped {how}: it showed {old}, and then {new}"
 
@@ -184,6 +190,7 @@ def restore_at(
     name = database or (source.database if isinstance(source, Options) else None)
     if isinstance(until, float) and time.time() < until < NEWEST:
         say("dqlite-py: by this machine's clock, this time is in the future", err=True)
+
     if private or address is not None:
         flag = "--private" if private else "--address"
         if private and address is not None:
@@ -195,6 +202,7 @@ def restore_at(
                 f"{flag} restores all databases: it cannot be combined with --check, --database,"
                 " --table or --sql"
             )
+
         address = "" if address is None else check_advertised(address)
         done = restore_member(source, target, address, until, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {format_time(done.at)}")
@@ -204,9 +212,11 @@ def restore_at(
         else:
             say(f"start the member at {address} with this data directory")
         return
+
     if target is not None and target.exists():
         other = ", or add --private or --address to restore a member" if target.is_dir() else ""
         raise click.ClickException(f"{target} exists already; name a new file{other}")
+
     with tempfile.TemporaryDirectory() as folder:
         path = target or Path(folder) / "then.db"
         done = restore_file(
@@ -233,8 +243,10 @@ def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:
                 for statement in table_text(database, table):
                     text = printable(statement, "\n\t") if sys.stdout.isatty() else statement
                     sys.stdout.write(f"{text}\n")
+
         if sql is not None:
             with closing(_open(path)) as database:
+                # Python handles Ctrl-C only while Python code runs, so SQLite has to call some.
                 database.set_progress_handler(lambda: 0, _VM_STEPS)
                 cursor = database.execute(sql)
                 if cursor.description:

@@ -27,7 +27,10 @@ def with_priority(text: str, level: int) -> str:
 
 
 def _is_journal() -> bool:
-    """The variable alone proves nothing: a process inherits it also if its output is redirected."""
+    """Whether standard error goes to the journal.
+
+    JOURNAL_STREAM alone does not prove that: a process with redirected output inherits it too.
+    """
     try:
         stream = os.fstat(2)
     except OSError:

@@ -135,11 +135,14 @@ def restore(
         output = Output(*map(at_options.pop, Output._fields))
         restore_at(url, path, until, check=check, output=output, **at_options)
         return
+
+    # The last name, `style`, always has a value, because --format has a default.
     names = (name for name in _AT_ONLY[:-1] if at_options[name] not in (None, False))
     flags = [f"--{name.replace('_', '-')}" for name in names]
     if flags or path is None or isinstance(url, str):
         raise click.UsageError(f"{flags[0] if flags else 'this'} needs --at TIME")
     if not path.is_file():
         raise click.BadParameter(f"File '{path}' does not exist.", param_hint="'FILE'")
+
     options["check"] = check
     copy_in(snapshot.restore, url, path, **options)

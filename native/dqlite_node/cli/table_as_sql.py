@@ -17,9 +17,9 @@ _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
 def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     """Yield statements for a table with its rows, indexes and triggers.
 
-    They change nothing that exists: neither the table nor rows with the same key. LookupError with
-    a message if the file does not have the table, or if it is a virtual one or a view. `database`
-    must give bytes that are not UTF-8 as surrogates.
+    They change nothing that exists: neither the table nor rows with the same key. Raises
+    LookupError with a message if the file does not have the table, or if it is a virtual one or a
+    view. `database` must give bytes that are not UTF-8 as surrogates.
     """
     rows = database.execute(
         "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
@@ -31,6 +31,7 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     if not rows[0][0].upper().startswith("CREATE TABLE") or table.lower().startswith("sqlite_"):
         kind = "is a view, a virtual table or one of SQLite's own"
         raise LookupError(f"{table!r} {kind}: write the whole database to a file instead")
+
     first, *others = (_if_not_exists(sql) for (sql,) in rows)
     yield first
     yield from _inserts(database, table)
@@ -49,10 +50,12 @@ def _if_not_exists(sql: str) -> str:
 def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     name = quoted(table)
     columns = database.execute(f"PRAGMA table_xinfo({name})").fetchall()
+    # A row of table_xinfo has the name at index 1, `pk` at 5, and `hidden` at 6.
     names = [quoted(column[1]) for column in columns if column[6] not in _GENERATED]
     if not any(column[5] for column in columns):  # without a primary key, rows have only numbers
         taken = {column[1].lower() for column in columns}
         names += [each for each in ("rowid", "_rowid_", "oid") if each not in taken][:1]
+
     head = f"INSERT OR IGNORE INTO {name} ({', '.join(names)}) VALUES\n"
     lines: list[str] = []
     size = 0
@@ -61,7 +64,8 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
         size += len(lines[-1])
         if size >= _MAX_STATEMENT:
             yield head + ",\n".join(lines) + ";"
-            lines, size = [], 0
+            lines = []
+            size = 0
     if lines:
         yield head + ",\n".join(lines) + ";"
 

@@ -20,16 +20,19 @@ _CLOCK = re.compile(r"\d?\d:\d\d(:\d\d(\.\d+)?)?")
 
 
 def parse_time(text: str) -> float:
-    """Return a time in seconds since 1970; `BadParameter` if the text is not a time.
+    """Return a time in seconds since 1970.
 
     `now` (`NEWEST`), `20m` (ago), `14:30` (today, or yesterday if that is in the future), or a date
     with a time, in this machine's time zone unless it names one.
+    Raises `BadParameter` if the text is not a time.
     """
     if text == "now":
         return NEWEST
+
     now = time.time()
     if ago := _AGO.fullmatch(text):
         return now - float(ago[1]) * _SECONDS[ago[2]]
+
     try:
         if _CLOCK.fullmatch(text):
             today = datetime.now().astimezone().date()
