@@ -48,22 +48,33 @@ class ChunkSupport:
         """Record whether a member has just been seen to support chunks."""
         with self._lock:
             record = self._records.get(member, 0)
-            self._records[member] = record + (record % 2 != is_supported)
+            if record % 2 != is_supported:
+                record += 1
+            self._records[member] = record
 
     def merge(self, records: object) -> None:
         """Adopt the newer ones of another member's `records`; skip malformed ones."""
+        if not isinstance(records, Mapping):
+            return
+
         with self._lock:
-            for key, record in records.items() if isinstance(records, Mapping) else ():
+            for key, record in records.items():
                 with suppress(TypeError, ValueError, OverflowError):
-                    if 0 < (member := int(key)) < 2**64 and isinstance(record, int):
+                    member = int(key)
+                    if 0 < member < 2**64 and isinstance(record, int):
                         self._records[member] = max(record, self._records.get(member, 0))
 
     def store(self, listed: set[int]) -> None:
-        """Write the file if something is new; OSError for a full disk. `listed`: ids of members."""
+        """Write the file if the records have changed. Raises OSError if the disk is full.
+
+        `listed`: the ids of the current members, whose records are never dropped.
+        """
         with self._lock:
             excess = max(len(self._records) - MAX_RECORDS, 0)
-            for member in [each for each in self._records if each not in listed][:excess]:
+            unlisted = [each for each in self._records if each not in listed]
+            for member in unlisted[:excess]:
                 del self._records[member]
+
         if (records := self.records) != self._stored:
             if not is_foreign(self._path):
                 write_yaml(self._path, records)

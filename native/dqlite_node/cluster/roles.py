@@ -121,9 +121,11 @@ def _promote_voter(view: _View) -> Assignment | None:
 
 def _demote_dead_voter(view: _View) -> Assignment | None:
     """Demote a dead voter that is replaced, or whose removal makes the quorum smaller."""
-    dead, voters = len(view.dead_voters), len(view.dead_voters) + len(view.voters)
+    dead = len(view.dead_voters)
+    voters = len(view.dead_voters) + len(view.voters)
     if not dead:
         return None
+
     is_replaced = len(view.voters) >= view.want_voters
     shrinks_quorum = voters % 2 == 0 or (dead > 1 and voters > MIN_VOTERS)
     if not is_replaced and not shrinks_quorum:
@@ -195,7 +197,7 @@ def apply(members: Sequence[MemberState], change: Assignment) -> list[MemberStat
 
 
 def next_change(members: Sequence[MemberState], targets: Targets) -> Assignment | None:
-    """Return the change to make now; None if all roles are right, or nothing can be done."""
+    """Return the change to make now, or None if all roles are right, or nothing can be done."""
     view = _View(members, targets)
     if not view.can_decide:
         return None
@@ -214,7 +216,7 @@ def changes(members: Sequence[MemberState], targets: Targets) -> list[Assignment
 def successors(members: Sequence[MemberState], member_id: int) -> list[Assignment]:
     """Return who can take over the role of a member that leaves, the best first.
 
-    Empty if the member is a spare, which has no role to give away.
+    The list is empty if the member is a spare, which has no role to give away.
     """
     leaving = next((member for member in members if member.id == member_id), None)
     if leaving is None or leaving.role == Role.SPARE:

@@ -44,7 +44,8 @@ class UserCache:
         self, settings: Settings, members: MemberList, accounts: Accounts, stopping: threading.Event
     ) -> None:
         """Load the stored users into `accounts`. `stopping` ends the thread."""
-        self._members, self._accounts = members, accounts
+        self._members = members
+        self._accounts = accounts
         self._path = Path(settings.data_dir) / USERS_FILE
         self._connection: Connection[Any] | None = None
         self._read_at = -1  # the last committed entry before the users were read
@@ -55,6 +56,7 @@ class UserCache:
             log_prefix=f"member {settings.address} cannot update its users",
             stopping=stopping,
         )
+
         try:
             revision, decoy, rows = json.loads(self._path.read_bytes())
             accounts.set_users(UserTable(int(revision), str(decoy), [*map(tuple, rows)]))
@@ -69,13 +71,18 @@ class UserCache:
         self._task.start()
 
     def _step(self) -> float:
-        table, lag, committed = self._accounts.table, libdqlite.lag(), libdqlite.commit_index()
+        table = self._accounts.table
+        lag = libdqlite.lag()
+        committed = libdqlite.commit_index()
         # A change of the users is a commit, of which a member that gets the log would know.
         if lag is None or lag > MAX_LAG or committed != self._read_at:
-            table, self._read_at = self._read(), committed
+            table = self._read()
+            self._read_at = committed
+
         if table != self._accounts.table:
             self._accounts.set_users(table)
         self._accounts.confirm()
+
         if table != self._stored:
             with suppress(OSError):  # a full disk: the next step tries again
                 if is_foreign(self._path):
@@ -91,6 +98,7 @@ class UserCache:
             self._connection = self._members.connect(
                 USERS_DATABASE, timeout=TIMEOUT, connect_timeout=TIMEOUT
             )
+
         try:
             revision, decoy = self._connection.execute(_REVISION).fetchone() or (0, "")
             if (revision, decoy) == (cached.revision, cached.decoy):
@@ -104,7 +112,8 @@ class UserCache:
 
     def _disconnect(self, _error: Exception) -> float:
         """Drop the connection, so that the next poll connects to the current members."""
-        connection, self._connection, self._read_at = self._connection, None, -1
+        connection, self._connection = self._connection, None
+        self._read_at = -1
         if connection is not None:
             with suppress(Error):
                 connection.close()

@@ -28,7 +28,10 @@ WARN_AFTER = 10.0  #: seconds
 
 
 def read_first_voters(directory: Path) -> tuple[int, int] | None:
-    """Return the waiting member's id and voter target; NodeStartError if the file is damaged."""
+    """Return the waiting member's id and voter target.
+
+    Raises NodeStartError if the file is damaged.
+    """
     path = directory / FIRST_VOTERS_FILE
     try:
         stored_id, voters = map(int, path.read_text().split())
@@ -55,7 +58,10 @@ class BootstrapWait:
         self.is_late = False  #: whether that takes longer than usual
 
     def load(self, member_id: int) -> None:
-        """Resume the wait of this member's last run, if any; NodeStartError for a damaged file."""
+        """Resume the wait of this member's last run, if any.
+
+        Raises NodeStartError for a damaged file.
+        """
         if (stored := read_first_voters(self._path.parent)) is None:
             return
         stored_id, voters = stored
@@ -68,6 +74,7 @@ class BootstrapWait:
         """Call this before the member bootstraps a cluster."""
         if self._settings.bootstrap or not self._settings.others:
             return
+
         # A member that joins as a spare never becomes a voter by itself.
         counts = [each.first_voters for each in poll_peers().values() if isinstance(each, Profile)]
         voters = min(filter(None, (first_voters(self._settings), *counts)))
@@ -78,10 +85,12 @@ class BootstrapWait:
         """End the wait if it is over; call it when the leader has just listed the members."""
         if not self.reason:
             return
+
         members = self._members.members
         voters = sum(each.role == Role.VOTER for each in members)
         others = self._settings.others
         missing = [a for a in others if not any(same(a, each.address) for each in members)]
+
         if voters >= self._voters:
             self._deadline = min(self._deadline, time.monotonic() + MAX_JOIN_WAIT)
         is_complete = voters >= self._voters and (not missing or time.monotonic() > self._deadline)
@@ -98,7 +107,8 @@ class BootstrapWait:
         return bool(self._members.client().databases(address))
 
     def _wait_for(self, voters: int) -> None:
-        self._voters, self._since = voters, time.monotonic()
+        self._voters = voters
+        self._since = time.monotonic()
         self._set_reason(list(self._settings.others))
 
     def _set_reason(self, missing: list[str]) -> None:

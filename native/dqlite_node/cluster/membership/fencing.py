@@ -47,12 +47,13 @@ class Fencing:
     """Decides whether one member may serve its data. The methods are thread-safe."""
 
     def __init__(self, settings: Settings, members: MemberList, member_id: int) -> None:
-        """Load the stored lineage; NodeStartError if a file is damaged."""
+        """Load the stored lineage. Raises NodeStartError if a file is damaged."""
         self._settings = settings
         self._directory = Path(settings.data_dir)
         self._members = members
         self._id = member_id
         self._is_private = settings.address.startswith(PRIVATE)
+
         self._lock = threading.Lock()
         self._origin = read_origin(self._directory, member_id)
         self._successor = read_successor(self._directory, member_id)
@@ -93,6 +94,7 @@ class Fencing:
                 f" was {successor.how} on {successor.at}"
             )
             return {"reason": reason, "successor": asdict(successor)}
+
         if self._origin and self.is_pending:
             reason = f"it was {self._origin.how}, and has to wait: {self._reason}"
             return {"reason": reason, "is_undecided": not self._origin.rivals}
@@ -101,7 +103,8 @@ class Fencing:
     @property
     def trouble(self) -> str:
         """Why the member does not serve, and what its operator can do; "" if it may."""
-        reason, directory = str(self.halt.get("reason", "")), shell_words(self._directory)
+        reason = str(self.halt.get("reason", ""))
+        directory = shell_words(self._directory)
         if self._successor:
             return (
                 f"{reason}. It does not serve any more, and keeps its data. To get rows that only"
@@ -125,6 +128,7 @@ class Fencing:
         with self._lock:
             if self.is_replaced or self.is_pending:
                 return
+
             with suppress(*_UNREADABLE):
                 self._successor = self._successor_in(address, peer)
                 self._is_stored = self._successor is None
@@ -135,7 +139,10 @@ class Fencing:
                         self._origin = origin
 
     def store(self) -> None:
-        """Keep a replaced member from serving after a restart, too; OSError for a full disk."""
+        """Keep a replaced member from serving after a restart, too.
+
+        Raises OSError if the disk is full.
+        """
         with self._lock:
             if self._successor is not None and not self._is_stored:
                 write_lineage(self._directory, self._id, self._successor)
@@ -157,6 +164,7 @@ class Fencing:
             if has_asked and not self._members.ids.isdisjoint(origin.ids):
                 addresses = tuple(member.address for member in peer.members)
                 new = Successor(origin.how, origin.at, origin.founder, addresses)
+
         # Members that are numbered by hand may have the same ids in both clusters.
         own = {*self._members.ids, self._origin.founder if self._origin else 0}
         return new if new and new.addresses and new.founder not in own else None
@@ -167,11 +175,13 @@ class Fencing:
         """End the wait of a pending member, if the answers of all `addresses` allow that.
 
         `veto` returns another reason to wait, or "".
-        Returns True if the same answers after TAKEOVER_DELAY would end it. OSError for a full disk.
+        Returns True if the same answers after TAKEOVER_DELAY would end it. Raises OSError if the
+        disk is full.
         """
         origin = self._origin
         if origin is None or not origin.is_pending:
             return False
+
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         running = {a: each for a, each in peers.items() if self._competes(origin, a, each)}
         if rivals := self._rivals(running, peers):
@@ -180,14 +190,18 @@ class Fencing:
             self._unopposed_since = None
             return False
         if reason := veto(origin):
-            self._reason, self._unopposed_since = reason, None
+            self._reason = reason
+            self._unopposed_since = None
             return False
+
         now = time.monotonic()
         if self._unopposed_since is None:
             self._unopposed_since = now
         is_clear = not running and all(map(_is_definite, answers.values()))
-        if answers and now < self._unopposed_since + (TAKEOVER_DELAY if is_clear else POLL_TIMEOUT):
+        delay = TAKEOVER_DELAY if is_clear else POLL_TIMEOUT
+        if answers and now < self._unopposed_since + delay:
             return is_clear
+
         # If the predecessor works, and has no member at this address, this is only a copy.
         is_copy = any(each.leader and _descends(origin, each) for each in peers.values())
         asked = () if is_copy else tuple(answers)
@@ -209,6 +223,7 @@ class Fencing:
             if peer.leader:
                 self._reason = f"the members that it lists have a leader, {peer.leader}"
                 return _voters(peer)
+
         # Of several members that were restored at once, the one with the lowest address goes on.
         for address in _undecided(peers):
             if address.lower() < self._settings.address.lower():
@@ -232,6 +247,7 @@ class Fencing:
                 f" `python -m dqlite_node recover --gone {words}`"
             )
             return True
+
         for peer in running.values():
             voters = _voters(peer)
             if 2 * len(running.keys() & voters) > len(voters):
@@ -239,12 +255,14 @@ class Fencing:
                     f"{', '.join(running)} are running, and can elect a leader: stop them"
                 )
                 return True
+
         if not answers.keys().isdisjoint(origin.rivals):
             left = [each for each in origin.rivals if not self._is_vacated(each)]
             if running or 2 * len(left) > len(origin.rivals):
                 names = ", ".join(dict.fromkeys((*left, *running)))
                 self._reason = f"another cluster was running at {names}, and may come back"
                 return True
+
         if undecided := _undecided(answers):
             self._reason = f"{undecided[0]} was recovered or restored, too"
             return True

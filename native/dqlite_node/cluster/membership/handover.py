@@ -50,17 +50,21 @@ def hand_over(client: Client, member_id: int, *, with_role: bool, is_app: bool) 
     would be two candidates in one term, which has crashed members.
     """
     health = client.health(HEALTH_TIMEOUT)
-    states, members = _states(health), {each.id: each for each in health.members}
+    states = _states(health)
+    members = {each.id: each for each in health.members}
     leads = any(state.is_leader and state.id == member_id for state in states)
     successors = roles.successors(states, member_id) if with_role else []
     has_successor = False
+
     # The role changes after leadership, unless nobody else could lead: then the vote comes first.
     if leads and not any(_is_other_voter(state, member_id) for state in states):
         compared = (s for s in successors if _passes_comparison(client, s.id, members[s.id]))
         has_successor = any(_try_assign(client, change) for change in compared)
+
     if leads:
         new_leader = _find_new_leader(client, member_id)
         leads = new_leader is None or not try_transfer(client, new_leader)
+
     if not leads and (has_successor or any(_try_assign(client, each) for each in successors)):
         client.assign(member_id, Role.SPARE)
     elif not leads and with_role and is_app and _is_one_of_two_voters(states, member_id):
@@ -84,9 +88,12 @@ def _passes_comparison(client: Client, member_id: int, member: MemberHealth) -> 
     """Let a sole voter's successor compare its copy now, since later it has the only one."""
     if member.role == Role.SPARE and not _try_assign(client, Assignment(member_id, Role.STANDBY)):
         return False
+
     deadline = time.monotonic() + COMPARISON_TIMEOUT
-    while (peer := _profile(client, member.address)).is_unchecked and time.monotonic() < deadline:
+    peer = _profile(client, member.address)
+    while peer.is_unchecked and time.monotonic() < deadline:
         time.sleep(TICK)
+        peer = _profile(client, member.address)
     return may_lead(peer)
 
 
@@ -106,10 +113,12 @@ def _find_new_leader(client: Client, member_id: int) -> int | None:
     deadline = time.monotonic() + VOTER_TIMEOUT
     while True:
         health = client.health(HEALTH_TIMEOUT)
-        states, addresses = _states(health), {each.id: each.address for each in health.members}
+        states = _states(health)
+        addresses = {each.id: each.address for each in health.members}
         for candidate in roles.possible_leaders(states, member_id):
             if may_lead(_profile(client, addresses[candidate])):
                 return candidate
+
         has_other_voter = any(_is_other_voter(state, member_id) for state in states)
         if not has_other_voter or time.monotonic() > deadline:
             return None

@@ -41,17 +41,19 @@ _log = get_logger("dqlite_node")
 def choose_identity(settings: Settings) -> tuple[Identity, bool]:
     """Return the identity to start under, and whether the member has yet to join or bootstrap.
 
-    NodeStartError if the directory belongs to another member, or has data but no identity.
+    Raises NodeStartError if the directory belongs to another member, or has data but no identity.
     """
     directory = member_folder(settings.data_dir)
     identity = read_identity(directory)
     if identity is not None:
         _check_identity(settings, identity)
+
     if has_data(directory):
         if identity is not None:
             return identity, is_joining(directory)
         if settings.node_id is None:
             check_has_identity(directory)
+
     wanted = settings.node_id
     if wanted is not None and not settings.others:
         # Numbered by hand: libdqlite starts a cluster under a bootstrap id, and under any other it
@@ -72,6 +74,7 @@ def _check_identity(settings: Settings, identity: Identity) -> None:
             address=settings.address,
             hint="omit node_id (--node-id), or use another data directory",
         )
+
     if settings.address not in ("", identity.address):
         raise NodeStartError(
             f"data directory {settings.data_dir} belongs to member {identity.id} at"
@@ -110,17 +113,19 @@ def _defers_to_others(settings: Settings) -> bool:
 def may_bootstrap(settings: Settings, peers: MemberList) -> bool:
     """Poll the other listed members; return whether this one should bootstrap the cluster.
 
-    False if they have a cluster, which has to be joined. ClusterJoinError if neither is certain, or
-    if they have several; it says for whom the member waits.
+    Returns False if they have a cluster, which has to be joined. Raises ClusterJoinError if neither
+    is certain, or if they have several clusters; its message says for whom the member waits.
     """
     if not settings.others:
         return True
+
     with ThreadPoolExecutor(len(settings.others)) as pool:
         answers = list(pool.map(lambda each: _probe(peers, each), settings.others))
     lists = [answer for answer in answers if isinstance(answer, list)]
     if lists:
         _check_is_one_cluster(settings, lists)
         return False
+
     for address, answer in zip(settings.others, answers, strict=True):
         _check_not_refused(settings, peers, address, answer)
     return bool(settings.bootstrap) or _is_first(settings, answers)
@@ -144,9 +149,8 @@ def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> No
     serving = [members for members in lists if any(member.is_leader for member in members)]
     for members in serving[1:]:
         if are_disjoint(serving[0], members):
-            first, second = (
-                ", ".join(member.address for member in each) for each in (serving[0], members)
-            )
+            first = ", ".join(member.address for member in serving[0])
+            second = ", ".join(member.address for member in members)
             raise ClusterJoinError(
                 f"the given addresses belong to two clusters: one has {first}, the other {second}",
                 address=settings.address,
@@ -168,6 +172,7 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
     own = waiting_weight(settings)
     candidates = [] if own >> WEIGHT_BITS == JoinState.JOIN else [settings.address]
     missing = []
+
     for address, answer in zip(settings.others, answers, strict=True):
         if isinstance(answer, Error):
             missing.append(f"{address} ({answer.message})")
@@ -177,7 +182,7 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} (it has data, and does not serve: its log says why)")
         elif answer >> WEIGHT_BITS not in WAITING:
             missing.append(f"{address} (it is running, but not in a cluster)")
-        elif (answer ^ own) % (1 << WEIGHT_BITS):
+        elif (answer ^ own) % (1 << WEIGHT_BITS):  # the low bits are the hash of the list
             missing.append(f"{address} (it was started with another list of members)")
         elif answer >> WEIGHT_BITS == JoinState.BOOTSTRAP:  # it does not wait for this member
             raise ClusterJoinError(
@@ -227,6 +232,7 @@ def join(
     client = peers.client(LEADER_TIMEOUT, settings.others)
     members = client.cluster()
     _check_id_is_free(settings, node_id, members)
+
     for member in members:
         if member.address == settings.address and (is_blank or member.id != node_id):
             if is_blank:
@@ -236,6 +242,7 @@ def join(
                 *member[:2],
             )
             client.remove(member.id)
+
     run(members)
     client.add(node_id, settings.address, settings.join_role)
 

@@ -84,6 +84,7 @@ class RoleManager:
         self._address = address
         self._targets = targets
         self._interval = interval
+
         self._failure_detector = FailureDetector(interval)
         self._since = time.monotonic()
         self._next_check = 0.0
@@ -105,12 +106,15 @@ class RoleManager:
         Raises the client's errors, and ClusterError if another cluster answers.
         """
         members = self._fetch_members(client)
-        has_changed, has_led = members != self.members, self.leads
+        has_changed = members != self.members
+        has_led = self.leads
         self.members = members
+
         me = next((member for member in members if member.id == self.id), None)
         if me is None:
             self.is_settled = True  # it was removed: there is no role to wait for
             return
+
         # Asked first, so that a settled member's list has all that the bootstrap waited for.
         is_bootstrapping = not self.is_settled and client.profile().is_founding
         if me.is_leader:
@@ -120,6 +124,7 @@ class RoleManager:
                 self._next_check = time.monotonic() + self._interval / CHECKS
                 self.adjust(client)
                 self.members = self._fetch_members(client)
+
         if not self.is_settled:
             has_role = me.is_leader or self._claim_role(client)
             self.members = self._fetch_members(client, from_leader=True)
@@ -146,11 +151,13 @@ class RoleManager:
         is_early = time.monotonic() - self._since <= ASSIGN_TIMEOUT
         if is_early:  # a member that has just started shows as behind
             states = [replace(s, eligible=True) if s.id == self.id else s for s in states]
+
         changes = roles.changes(states, self._targets)
         if not any(change.id == self.id for change in changes):
             return any(state.is_leader for state in states)
         if is_early:
             return False
+
         if must_postpone(client, health, changes[0]):
             return True
         self._apply(client, changes[0])  # the leader manages no roles, such as a plain `Node`
@@ -163,10 +170,12 @@ class RoleManager:
             health = client.health(HEALTH_TIMEOUT)
             if health.leader != self._address:
                 return
+
             states = self._failure_detector.states(health, refused)
             change = roles.next_change(states, self._targets)
             if change is None:
                 return
+
             if must_postpone(client, health, change):
                 self._next_check = 0.0
                 return
@@ -179,7 +188,8 @@ class RoleManager:
         except Error as error:
             if client.closed:
                 raise
-            role, reason = change.role.name.lower(), error.details
+            role = change.role.name.lower()
+            reason = error.details
             _log.warning("member %d cannot become %s: %s", change.id, role, reason)
             return False
         _log.info("member %d becomes %s", change.id, change.role.name.lower())

@@ -33,7 +33,7 @@ _URL = re.compile(r"\w+://\S+")
 def shared_settings(settings: Settings) -> dict[str, str]:
     """Return the shared settings by name, except those without effect on this member.
 
-    NodeError if the SQL functions cannot be loaded, ArchiveError for a bad key file.
+    Raises NodeError if the SQL functions cannot be loaded, and ArchiveError for a bad key file.
     """
     functions, _ = start_functions(tuple(settings.functions))
     numbers = {name: getattr(settings, name) for name in _NUMBERS}
@@ -43,6 +43,7 @@ def shared_settings(settings: Settings) -> dict[str, str]:
         "functions": ", ".join(libdqlite.function_names(functions)),
         SQLITE: libdqlite.sqlite_version(),
     }
+
     if settings.archive:
         texts["archive_key"] = Codec(settings.archive_key).fingerprint
         numbers.update(
@@ -50,12 +51,13 @@ def shared_settings(settings: Settings) -> dict[str, str]:
         )
     if roles := settings.roles:
         numbers.update(voters=roles.voters, standbys=roles.standbys, adjust_interval=roles.interval)
+
     texts.update({name: "" if each is None else f"{each:.12g}" for name, each in numbers.items()})
     return {name: value or NONE for name, value in texts.items()}
 
 
 def wanted_voters(settings: Settings) -> int:
-    """Return how many voters the cluster should have; 0 if the settings do not say.
+    """Return how many voters the cluster should have, or 0 if the settings do not say.
 
     The default counts only as far as there are machines: a single member is a cluster, too.
     """
@@ -66,7 +68,7 @@ def wanted_voters(settings: Settings) -> int:
 
 
 def first_voters(settings: Settings) -> int:
-    """Return how many voters the listed members become when they join; 0 without a list."""
+    """Return how many voters the listed members become when they join, or 0 without a list."""
     size = len(settings.others) + 1
     if size == 1:
         return 0

@@ -42,7 +42,8 @@ from dqlite_node.settings import Settings
 CHUNK = 32 * MIB  #: bytes that one call reads
 MIN_ROUND = 64 * MIB  #: bytes of log; after a larger round, newer segments are copied as well
 SHRINK_FACTOR = 0.75  #: another round follows only if this one was below this share of the last
-STALL_TIMEOUT, POLL = 10.0, 0.05  #: seconds that the source's log may stall; between polls
+STALL_TIMEOUT = 10.0  #: seconds that the source's log may stall
+POLL = 0.05  #: seconds between polls
 REPORT_INTERVAL = 1.0  #: seconds between reports
 TIMEOUT = 2.0  #: seconds for a member to return its profile or list of files
 COMPARISON_TIMEOUT = 10.0  #: seconds to compare the source with the leader
@@ -60,7 +61,7 @@ class BaseCopy:
     ) -> None:
         """`settings` and `members` are those of the member that needs the copy.
 
-        `report` gets the progress as a text; ClusterError, which it may raise, ends the copy.
+        `report` gets the progress as a text, and may raise ClusterError to end the copy.
         `min_entry`: a member that has not committed this entry is no source.
         """
         self.folder = Path(settings.data_dir) / COPY
@@ -70,7 +71,8 @@ class BaseCopy:
         self._report = report
         self._min_entry = min_entry
         self._reported = 0.0
-        self._done = self._size = 0  # bytes
+        self._done = 0  # bytes
+        self._size = 0  # bytes
 
     def fetch(
         self,
@@ -80,7 +82,7 @@ class BaseCopy:
         any_role: bool = False,
         is_verified: bool = False,
     ) -> bool:
-        """Copy one of the cluster's `members`, chosen as for a dump; whether one can be copied.
+        """Copy one of the cluster's `members`, chosen as for a dump; return whether one was copied.
 
         `follower`: the id under which this member is going to get the log after its copy, so that
         the leader keeps that. `any_role`: try spares too, last; as a rule they have old files.
@@ -89,6 +91,7 @@ class BaseCopy:
         Raises ClusterError if there is too little free disk space, and the last error if all fail.
         """
         check_not_foreign(self.folder)
+
         last_error = None
         roles = {
             each.address: each.role
@@ -98,6 +101,7 @@ class BaseCopy:
         with ThreadPoolExecutor() as pool:
             profiles = dict(zip(roles, pool.map(self._profile, roles), strict=True))
         leader = next((a for a, each in profiles.items() if each.leader == a), "")
+
         for address in sorted(best_first(profiles, leader), key=lambda a: roles[a] == Role.SPARE):
             try:
                 if self._fetch(address, profiles.get(leader, Profile()), follower, is_verified):
@@ -108,6 +112,7 @@ class BaseCopy:
                 raise
             except Error as error:
                 last_error = error
+
         if last_error is not None:
             raise last_error
         return False
@@ -128,15 +133,18 @@ class BaseCopy:
         source = client.profile(address)
         if not is_source(source, address, leader):
             raise _differs(address)
+
         base = Base(self.folder)
         with log_lease(client, address):
             record = read_checkpoint(RemoteFiles(client, address))
             files = _needed(client.files(address), record)  # second: the record names all files
-            self._done, self._size = 0, sum(files.values())
+            self._done = 0
+            self._size = sum(files.values())
             self._ensure_space(frees_old_data=is_verified)
             must_agree = record.index and not is_verified and may_lead(leader)
             if must_agree and self._differs_from_leader(address, members):
                 raise _differs(address)
+
             self._report_progress(address)
             base.folder.mkdir(mode=0o700, parents=True)
             for name in files:
@@ -144,6 +152,7 @@ class BaseCopy:
                     self._copy_file(client, address, name)
             begun = read_checkpoint(RemoteFiles(client, address)).begun
             last = self._copy_log(client, address, record, begun, follower)
+
         if record.index:
             # The files may have parts of entries up to `begun`, so they need the log again. The
             # member list is the current one: with an old list, others would take this member for
@@ -152,6 +161,7 @@ class BaseCopy:
             updated = replace(record.up_to(begun), configuration=listed)
             write_file(base.folder / "mark", updated.to_json())
             write_copy_status(self.folder, status_of_copy(source, is_verified=is_verified))
+
         base.note_committed(min(self.committed, last))
         base.repair()
         if pages := base.accept_damage():  # the member has not read it, and so not noticed
@@ -189,6 +199,7 @@ class BaseCopy:
             if not MIN_ROUND < self._done - before < limit:
                 break
             limit = (self._done - before) * SHRINK_FACTOR
+
         held = 0 if follower is None else self._retain_log(client, address, follower)
         wanted = max(begun, held, self._min_entry)
         deadline = time.monotonic() + STALL_TIMEOUT
@@ -213,6 +224,7 @@ class BaseCopy:
         for newest in closed_segments(self.folder)[-1:]:  # its end may have been truncated since
             newest.path.unlink()
             last = max(last, newest.first - 1)
+
         deadline = time.monotonic() + STALL_TIMEOUT
         while last < committed:
             self._report_progress(address)
@@ -222,6 +234,7 @@ class BaseCopy:
                     "the member has already deleted log entries that were written during the copy"
                 )
                 raise OperationalError(text, address=address)
+
             try:
                 size, next_index = segment.end(checksum)
             except Damaged as error:
@@ -232,10 +245,13 @@ class BaseCopy:
                     raise _damaged(f"the file {segment.name}", address)
                 _wait_for(committed, deadline, address)
                 continue
-            old, new = (Segment.name_of(segment.first, end) for end in (last, reached))
+
+            old = Segment.name_of(segment.first, last)
+            new = Segment.name_of(segment.first, reached)
             (self.folder / old).unlink(missing_ok=True)  # it has grown
             write_file(self.folder / new, segment.content[:size])
-            last, deadline = reached, time.monotonic() + STALL_TIMEOUT
+            last = reached
+            deadline = time.monotonic() + STALL_TIMEOUT
             self._done += size
         return last
 
@@ -253,7 +269,8 @@ class BaseCopy:
     def _report_progress(self, address: str) -> None:
         if time.monotonic() > self._reported + REPORT_INTERVAL:
             self._reported = time.monotonic()
-            done, size = self._done / MIB, max(self._size, self._done) / MIB
+            done = self._done / MIB
+            size = max(self._size, self._done) / MIB
             self._report(f"copying the data of {address}: {done:,.0f} of {size:,.0f} MiB")
 
     def _ensure_space(self, *, frees_old_data: bool) -> None:
@@ -265,6 +282,7 @@ class BaseCopy:
         directory = self.folder.parent
         space = disk_space(directory, self._settings.min_free)
         missing = self._size - (space.free - space.limit) - folder_size(directory / HISTORY)
+
         old = directory / QUARANTINE
         if frees_old_data and 0 < missing <= sum(map(folder_size, (old, *old.glob("*/")))):
             shutil.rmtree(old)
@@ -289,13 +307,15 @@ def lacks_log(settings: Settings, members: MemberList, leader: str) -> bool:
         theirs = Segments.of(members.client(TIMEOUT).files(leader)).closed
     except Error:
         return False
+
     first = theirs[0].first if theirs else 0
+    last_closed = closed[-1].last if closed else 0
     # The second test is slower: it reads the open segments.
-    return first > (closed[-1].last if closed else 0) + 1 and first > base.last_entry + 1
+    return first > last_closed + 1 and first > base.last_entry + 1
 
 
 def _wait_for(entry: int, deadline: float, address: str) -> None:
-    """Sleep for one poll interval; OperationalError after `deadline` (monotonic)."""
+    """Sleep for one poll interval. Raises OperationalError after `deadline` (monotonic)."""
     if time.monotonic() > deadline:
         text = f"the member's log stays behind the leader's, which has the entry {entry}"
         raise OperationalError(text, address=address)

@@ -37,8 +37,8 @@ from dqlite_node.settings import Settings
 TOKEN_INTERVAL = 3600.0  #: seconds until a new token is written, which outdates earlier copies
 MAX_TOKENS = 8  #: kept in the file: after writes without an answer, the cluster may have any
 TIMEOUT = 2.0  #: seconds for the leader, and for each other answer
-#: How far a member may lag: in seconds, or in election timeouts if that is longer.
-MAX_LAG, MAX_LAG_ELECTIONS = 5.0, 3
+MAX_LAG = 5.0  #: seconds that a member may lag
+MAX_LAG_ELECTIONS = 3  #: the same in election timeouts; the longer limit applies
 #: Seconds for which all voters have to answer without a leader, until an older copy may vote.
 VOTE_DELAY = 10.0
 _OLDER = (
@@ -79,20 +79,24 @@ class CatchUp:
         self.is_done = True
         self.trouble = ""
         self.leader = ""  #: that of the member's cluster, if `rejoin_reason` has found it
+
         self._members = members
         self._id = member_id
         self._lag = lag
         self._path = Path(settings.data_dir) / TOKENS_FILE
         self._address = settings.address
         self._options = settings.client_options
+
         self._token = ""
         self._next_token = 0.0  # monotonic
         self._has_own_token = False
+
         self._has_caught_up = False  # it has caught up since its start
         self._all_up_since = math.inf  # since when all members have answered without a leader
         election = 30 * settings.network_latency_ms / 1000
         self._max_lag = max(MAX_LAG, MAX_LAG_ELECTIONS * election)
         self._caught_up_at = time.monotonic()  # when the copy had everything
+
         # The member's own, while it shows that it is behind.
         self._weight = settings.roles.weight if settings.roles else 0
         self._keeps_weight = settings.roles is not None  # libdqlite forgets it at each start
@@ -101,10 +105,12 @@ class CatchUp:
     def rejoin_reason(self) -> str:
         """Return why the member cannot keep its data, and has to join as a new member.
 
-        "" if it can, and if there is no leader to ask: the cluster may need this member's vote.
+        Returns "" if it can, and if there is no leader to ask: the cluster may need this member's
+        vote.
         """
         if not self._members.addresses:
             return ""
+
         try:
             client = self._members.client(only=self._members.addresses)
             leader = client.health(TIMEOUT).leader
@@ -118,6 +124,7 @@ class CatchUp:
         except Error as error:
             _log.debug("member %s cannot ask for its token: %s", self._address, error.details)
             return ""
+
         tokens = self._stored_tokens()
         is_other = self._members.is_other_cluster(members)
         # A cluster that was made from a copy of this one has the token of that time. Only a later
@@ -125,6 +132,7 @@ class CatchUp:
         unknown = row[0] if row is not None and row[0] not in tokens else ""
         if unknown and (not is_other or _number(unknown) > _last_number(tokens)):
             return "its directory is an older copy"
+
         # In another cluster, whose members may have the same ids, this one never had a token.
         is_ours = not is_other and (row is not None or not tokens or NO_TOKEN in tokens)
         if is_ours and all(member.id != self._id for member in members):
@@ -143,11 +151,13 @@ class CatchUp:
         self._members.check(address)
         if self._has_caught_up or self.leader or not self._is_older_than(address):
             return
+
         health = self._members.client(only=self._members.addresses).health(TIMEOUT)
         voters = [each for each in health.members if each.role == Role.VOTER]
         are_all_up = bool(voters) and health.leader is None and all(v.reachable for v in voters)
         now = time.monotonic()
         self._all_up_since = min(self._all_up_since, now) if are_all_up else math.inf
+
         may_vote = now - self._all_up_since > VOTE_DELAY and self._is_newest(address)
         if health.leader != address and not may_vote:
             self.trouble = _OLDER
@@ -155,7 +165,8 @@ class CatchUp:
 
     def _is_older_than(self, address: str) -> bool:
         """Whether the copy of another member knows a later token of this one."""
-        token, own = self._tokens_at(address).get(str(self._id), ""), self._stored_tokens()
+        token = self._tokens_at(address).get(str(self._id), "")
+        own = self._stored_tokens()
         return token not in own and _number(token) > _last_number(own)
 
     def _is_newest(self, address: str) -> bool:
@@ -194,12 +205,15 @@ class CatchUp:
         except Error as error:
             reason = error.details
             _log.debug("member %s cannot determine how old its copy is: %s", self._address, reason)
+
         is_caught_up = time.monotonic() - self._caught_up_at <= self._max_lag
         is_done = is_caught_up and (self.is_done or not awaits_check or role == Role.SPARE)
         if is_done or self.is_done:  # while it has not caught up since its start, nothing is wrong
             self.trouble = "" if is_done else _LAGS
-        self.is_done, is_behind = is_done, is_withheld or not is_done
+        self.is_done = is_done
         self._has_caught_up = self._has_caught_up or is_caught_up
+
+        is_behind = is_withheld or not is_done
         if is_behind is not self._shows_behind:
             self._publish(is_behind=is_behind)
 
@@ -215,6 +229,7 @@ class CatchUp:
         if role not in (Role.VOTER, Role.STANDBY):
             self._caught_up_at = now  # there is no copy that could be old
             return
+
         lag = self._lag()
         if lag is None or lag > self._max_lag:
             client = self._members.client(TIMEOUT, [self._address])
@@ -232,7 +247,8 @@ class CatchUp:
         weight = client.describe(self._address).weight
         shows_behind = weight >> WEIGHT_BITS == JoinState.BEHIND
         if is_behind and not shows_behind:
-            self._weight = self._weight if self._keeps_weight else weight
+            if not self._keeps_weight:
+                self._weight = weight
             client.weight(self._address, JoinState.BEHIND << WEIGHT_BITS)
         elif not is_behind and (shows_behind or (self._keeps_weight and weight != self._weight)):
             client.weight(self._address, self._weight)
@@ -256,19 +272,23 @@ class CatchUp:
         has_copies = role in (Role.VOTER, Role.STANDBY) and bool(self._members.addresses)
         if not has_copies or time.monotonic() < self._next_token:
             return
+
         check_not_foreign(self._path)
         tokens = self._stored_tokens() or [NO_TOKEN]
         token = f"{_last_number(tokens) + 1}-{secrets.token_hex(16)}"
         # The file first, or the directory would look outdated after a crash.
         write_yaml(self._path, [*tokens[1 - MAX_TOKENS :], token])
+
         with closing(self._connect()) as connection:
             connection.execute(_ADDRESSES)
             listed = {each.id: each.address for each in self._members.members}
             connection.execute(_LIST, [json.dumps(listed)])
             connection.execute(_TABLE)
             connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
+
         write_yaml(self._path, [token])
-        self._token, self._has_own_token = token, False
+        self._token = token
+        self._has_own_token = False
         self._next_token = time.monotonic() + TOKEN_INTERVAL
 
     def _connect(self, *addresses: str) -> Connection[Any]:

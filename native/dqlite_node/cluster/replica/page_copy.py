@@ -46,9 +46,11 @@ class PageCopy:
         file_number = before.file_numbers.get(database)
         pages = {} if file_number is None else self._read_pages(f"base/{file_number}", numbers)
         after = read_checkpoint(self._theirs)
+
         try:
             if before.index < entry:
                 pages |= self._written_since(before.index, database, numbers, entry)
+            # The other member's files may already have a later version of these pages.
             for number in from_log(self._theirs, database, numbers, entry, after.begun):
                 pages.pop(number, None)
         except (FileDamaged, LogCut, MissingChunks):
@@ -73,7 +75,8 @@ class PageCopy:
     def _read_items(self, name: str, size: int, numbers: Sequence[int]) -> Pages:
         """Read items of `size` bytes by their numbers. One response may serve many of them."""
         items: Pages = {}
-        start, chunk = 0, b""
+        start = 0
+        chunk = b""
         for number in numbers:
             pos = (number - 1) * size
             if pos + size > start + len(chunk):
@@ -84,7 +87,8 @@ class PageCopy:
                     if error.code != DAMAGED_PAGE:
                         raise
                     continue  # damaged there too; the log or another member may have it
-                start, chunk = pos, b"".join(chunks)
+                start = pos
+                chunk = b"".join(chunks)
                 if len(chunk) < size:  # the file ends
                     break
             items[number] = chunk[pos - start : pos - start + size]
@@ -94,11 +98,13 @@ class PageCopy:
 def from_log(files: Files, database: str, numbers: Sequence[int], after: int, last: int) -> Pages:
     """Return the versions of pages that the committed entries in (`after`, `last`] have written.
 
-    Pages that they leave as they are do not appear. Errors as for `_entries`.
+    Pages that they leave as they are do not appear. Raises the errors of `_entries`.
     """
     pages: Pages = {}
     chunks: dict[int, Pages] = {}  # by entry
-    wanted, assembly = set(numbers), ChunkTracker()
+    wanted = set(numbers)
+    assembly = ChunkTracker()
+
     for entry in _entries(files, after, last):
         assembly.note_term(entry.term)
         if (transaction := read_transaction(entry)) is None:
@@ -106,30 +112,35 @@ def from_log(files: Files, database: str, numbers: Sequence[int], after: int, la
         completed = assembly.add(transaction)
         if transaction.database != database:
             continue
+
         if transaction.chunk <= 1:  # earlier chunks were abandoned
             chunks.clear()
         chunks[entry.index] = {
             n: bytes(transaction.pages[n]) for n in wanted & {*transaction.pages}
         }
+
         if completed is not None:
             for index in (*completed.chunks, entry.index):
                 pages |= chunks.pop(index)
-            if (size := completed.last.size) is not None and size < numbers[-1]:
+            size = completed.last.size
+            if size is not None and size < numbers[-1]:
                 pages |= {n: _UNUSED for n in numbers if n > size}
     return pages
 
 
 def _entries(files: Files, after: int, last: int) -> Iterator[Entry]:
-    """Yield the entries in (`after`, `last`]; LogCut or FileDamaged if one is lost."""
+    """Yield the entries in (`after`, `last`]. Raises LogCut or FileDamaged if one is lost."""
     while after < last:
-        segment, before = segment_at(files, after + 1, checksum=checksum), after
+        segment = segment_at(files, after + 1, checksum=checksum)
+        before = after
         try:
-            for entry in segment.entries(checksum) if segment else ():
-                if entry.index > after:
-                    yield entry
-                    after = entry.index
-                if after == last:
-                    return
+            if segment:
+                for entry in segment.entries(checksum):
+                    if entry.index > after:
+                        yield entry
+                        after = entry.index
+                    if after == last:
+                        return
         except Damaged as error:
             raise files.damaged(error.file, error.reason) from None
         if after == before:

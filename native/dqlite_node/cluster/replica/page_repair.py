@@ -63,13 +63,15 @@ class PageRepairer:
         self._abstain = abstain
         self.trouble = ""
         self.needs_copy = False
+
         self._settings = settings
         self._members = members
         self._directory = Path(settings.data_dir)
         self._base = Base(self._directory, history=History.of(settings))
         self._damaged: dict[str, Damage] = {}  # by database
         self._failure = ""  # why the last attempt has failed
-        self._since = self._next_attempt = 0.0  # monotonic
+        self._since = 0.0  # monotonic
+        self._next_attempt = 0.0  # monotonic
 
     @property
     def damage(self) -> Damage | None:
@@ -82,9 +84,13 @@ class PageRepairer:
         return not self._others()
 
     def examine(self, *, is_alone: bool = False) -> None:
-        """Check the files before libdqlite runs; NodeStartError for damage if it has no peers."""
+        """Check the files before libdqlite runs.
+
+        Raises NodeStartError if they are damaged and the member has no peers.
+        """
         is_alone = is_alone or self.is_alone
         self._damaged.clear()
+
         # The start itself names what else is wrong with the directory.
         with suppress(NodeError, OSError):
             record = self._base.checkpoint
@@ -92,12 +98,17 @@ class PageRepairer:
             if max(record.begun, snapshot) > record.index and any(compare_at_start(self._base)):
                 with self._base.as_snapshot():  # rewrites pages that a crash may have torn
                     pass
+
             faults = compare_at_start(self._base)
             if is_alone:  # one fault decides, and the start may be repeated every few seconds
-                faults = islice(chain(filter(None, [compare_suspect(self._base)]), faults), 1)
+                suspect = compare_suspect(self._base)
+                if suspect:
+                    faults = chain([suspect], faults)
+                faults = islice(faults, 1)
             for name, group in groupby(faults, lambda each: each.file.name):
                 self._set_damage(name, Damage.of(group))
             self._publish()
+
         if is_alone and (damage := self.damage):
             raise NodeStartError(
                 f"member did not start (data directory {self._directory}): {damage}",
@@ -110,10 +121,13 @@ class PageRepairer:
         record = self._base.checkpoint
         if record.begun > record.index:  # a checkpoint has failed, and will be repeated
             return False
-        file, known = StoredDatabase.at(self._base, database), self._damaged.get(database)
+
+        file = StoredDatabase.at(self._base, database)
+        known = self._damaged.get(database)
         damage = file.compare_again(pages) if file else None
         if damage is None:
             return False
+
         if known is not None:
             damage = replace(known, pages=array("I", sorted({*known.pages, *damage.pages})))
         self._set_damage(database, damage)
@@ -122,9 +136,11 @@ class PageRepairer:
 
     def repair(self) -> None:
         """Try to repair all known damage, unless the last attempt was too recent."""
-        start, record = time.monotonic(), self._base.checkpoint
+        start = time.monotonic()
+        record = self._base.checkpoint
         if start < self._next_attempt or record.begun > record.index:
             return
+
         self.needs_copy = False
         try:
             for name, known in list(self._damaged.items()):
@@ -135,12 +151,14 @@ class PageRepairer:
                 elif damage and not self.is_alone:
                     self._set_damage(name, self._repair(damage))
         except OSError as error:
-            self._failure, self.needs_copy = f"it cannot write them: {error}", True
+            self._failure = f"it cannot write them: {error}"
+            self.needs_copy = True
         finally:
             now = time.monotonic()
-            self._next_attempt = (
-                now + max(MIN_PAUSE, BACKOFF * (now - start)) if self._damaged else 0.0
-            )
+            if self._damaged:
+                self._next_attempt = now + max(MIN_PAUSE, BACKOFF * (now - start))
+            else:
+                self._next_attempt = 0.0
             self._publish()
 
     def lost_file(self) -> Damage | None:
@@ -153,7 +171,8 @@ class PageRepairer:
 
     def has_only_other_programs(self) -> bool:
         """Whether members answer, but none of them serves its files."""
-        has_refused, refusals = False, list[str]()
+        has_refused = False
+        refusals: list[str] = []
         for client, address, _ in self._sources(refusals):
             try:
                 client.files(address)
@@ -183,7 +202,9 @@ class PageRepairer:
         damage = self.damage
         write_suspicion(self._base, damage)
         if damage is None:
-            self.trouble, self._failure, self.needs_copy = "", "", False
+            self.trouble = ""
+            self._failure = ""
+            self.needs_copy = False
         elif self._failure or self.is_alone:
             reason = self._failure or "there is no other member"
             self.trouble = f"it has damaged pages: {damage}; {reason}; {damage.hint}"
@@ -192,16 +213,20 @@ class PageRepairer:
 
     def _repair(self, damage: Damage) -> Damage | None:
         """Repair one database, and return the damage that remains."""
-        file, pages = damage.file, damage.pages
+        file = damage.file
+        pages = damage.pages
         if 1 in pages[:1] and not self._replace(file, [1]):
             return damage
+
         count = file.page_count()  # needs an intact first page
         if _resize(file, count) or 1 in pages[:1]:
             current = Damage.of(file.compare_all())
             pages = current.pages if current else pages[:0]
+
         for start in range(0, len(pages), BATCH_SIZE):
             if not self._replace(file, pages[start : start + BATCH_SIZE]):
                 break
+
         remaining = file.compare_again(pages)
         if remaining is None:
             text = "member %s has repaired %s (database %s) with pages of the other members"
@@ -209,17 +234,19 @@ class PageRepairer:
         return remaining
 
     def _replace(self, file: StoredDatabase, numbers: Sequence[int]) -> bool:
-        """Write as many of these pages as the others have; whether all are good now."""
+        """Write as many of these pages as the others have. Returns whether all are good now."""
         pages = self._fetch(file, numbers)
         if pages:
             with DatabaseFile(file.path) as target:
                 for number, page in sorted(pages.items()):
                     target.write(number, page)
+
         if len(pages) < len(numbers):
             return False
         remaining = file.compare_again(numbers)
         if remaining is not None and not set(remaining.pages).isdisjoint(numbers):
-            self._failure, self.needs_copy = "the disk does not keep what is written there", True
+            self._failure = "the disk does not keep what is written there"
+            self.needs_copy = True
             return False
         return True
 
@@ -229,9 +256,12 @@ class PageRepairer:
         unproven: Pages = {}
         own = {number: file.read_both(number, 1) for number in numbers}
         unprovable = {n for n, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
-        has_answer, refusals = False, list[str]()
+
+        has_answer = False
+        refusals: list[str] = []
         self._failure = "no other member answers"
         missing = numbers
+
         for client, address, peer in self._sources(refusals):
             copy = PageCopy(client, address, LocalFiles(self._directory))
             try:
@@ -244,21 +274,29 @@ class PageRepairer:
             except Error as error:
                 self._failure = f"{address}: {error.message}"
                 continue
+
             for number, page in fetched.items():
-                if page == own[number][0] or page_sums(page) == own[number][1]:
+                own_page, own_sum = own[number]
+                if page == own_page or page_sums(page) == own_sum:
                     pages[number] = page
                 elif is_source(peer, address):
                     unproven.setdefault(number, page)
             has_answer = True
-            if not (missing := sorted({*numbers} - {*pages} - (unprovable & {*unproven}))):
+
+            # Without a stored checksum, an unproven page is accepted and not asked for again.
+            missing = sorted({*numbers} - {*pages} - (unprovable & {*unproven}))
+            if not missing:
                 break
+
         if unproven.keys() - pages.keys():
             self._abstain()
         pages = unproven | pages
+
         if len(pages) == len(numbers):
             self._failure = ""
         elif has_answer:
-            self._failure, self.needs_copy = "the members that answer do not have them", True
+            self._failure = "the members that answer do not have them"
+            self.needs_copy = True
         elif refusals:
             self._failure = "; ".join(refusals)
         return pages
@@ -279,6 +317,7 @@ class PageRepairer:
                 if is_refusal(error):
                     refusals.append(f"{address}: {error.message}")
                 continue
+
             # One that is damaged itself reports its id, but no members.
             if peer.members:
                 is_ours = not members.is_other_cluster(peer.members)
@@ -297,6 +336,7 @@ def _resize(file: StoredDatabase, count: int) -> bool:
     missing = count * SUM - (file.sums_path.stat().st_size if file.sums_path.exists() else 0)
     if not missing and file.is_whole(count):
         return False
+
     if missing > 0:
         with file.sums_path.open("ab") as sums:
             sums.write(b"\xff" * missing)

@@ -23,7 +23,8 @@ from dqlite_node.data.resync_request import (
 from dqlite_node.periodic import reason_of
 from dqlite_node.settings import Settings
 
-MIN_PAUSE, MAX_PAUSE = 1.0, 60.0  #: seconds between two attempts
+MIN_PAUSE = 1.0  #: seconds between two attempts, at first
+MAX_PAUSE = 60.0  #: the pause doubles up to this
 DAMAGE_TIMEOUT = 5.0  #: seconds in which damage may pass, as when a checkpoint overwrites it
 
 
@@ -41,35 +42,41 @@ class Resync:
         self.pending = read_resync(self._directory)
         if self.pending is None and members.addresses:
             self.pending = resync_for_bad_record(self._directory)
+
         self._members = members
         self._replace = replace
         self._failure = ""  # why the last attempt has failed
         self._pause = MIN_PAUSE
-        self._next_attempt, self._needed_since = 0.0, math.inf  # monotonic
+        self._next_attempt = 0.0  # monotonic
+        self._needed_since = math.inf  # monotonic
 
     @property
     def trouble(self) -> str:
         """The state of the resync as a message; "" if none is needed."""
         if self.pending is None:
-            return self._failure and f"it is waiting to take a new copy: {self._failure}"
+            return f"it is waiting to take a new copy: {self._failure}" if self._failure else ""
         sources = " or ".join(self.pending.sources) or "another member"
-        cause = self._failure and f": {self._failure}"
+        cause = f": {self._failure}" if self._failure else ""
         return f"{self.pending.reason}; it serves nothing until it has a copy from {sources}{cause}"
 
     def tick(self, request: ResyncRequest | None, *, is_serving: bool) -> None:
         """Attempt a resync if one is pending or requested, and the backoff has expired."""
-        now, request = time.monotonic(), self.pending or request
+        now = time.monotonic()
+        request = self.pending or request
         if request is None or not self._members.addresses:
             if self.pending is None and self._needed_since < now:  # the damage has passed
                 clear_resync(self._directory)
-            self._failure, self._needed_since = "", math.inf
+            self._failure = ""
+            self._needed_since = math.inf
             if now > self._next_attempt + MAX_PAUSE:  # not sooner, or a bad disk copies nonstop
                 self._pause = MIN_PAUSE
             return
+
         self._needed_since = min(self._needed_since, now)
         may_pass = is_serving and not request.differs and now < self._needed_since + DAMAGE_TIMEOUT
         if may_pass or now < self._next_attempt:
             return
+
         self._failure = ""
         try:
             if is_serving and not request.differs:  # it could not start again with a damaged log
@@ -82,10 +89,14 @@ class Resync:
             self._pause = min(2 * self._pause, MAX_PAUSE)
 
     def abandon_data(self, request: ResyncRequest) -> None:
-        """Keep libdqlite from running on the old data again, even after a restart; OSError."""
+        """Keep libdqlite from running on the old data again, even after a restart.
+
+        Raises OSError if the request cannot be stored.
+        """
         write_resync(self._directory, request)
         self.pending = request
 
     def end(self) -> None:
         """Note that the member has its new copy."""
-        self.pending, self._needed_since = None, math.inf
+        self.pending = None
+        self._needed_since = math.inf

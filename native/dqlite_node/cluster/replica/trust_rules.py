@@ -30,11 +30,13 @@ def conclude(
         return before
     if result.undecided or address in result.differing:
         return _conclude_difference(result, address, voters, before)
+
     has_all_voters = voters.isdisjoint(result.skipped)
     others = {*result.compared} - {address, *result.differing}
     if before.is_withheld and not (is_majority(others, voters) or (others and has_all_voters)):
         trouble = f"{_WITHHELD}; too few other members can be compared with it: start all voters"
         return before._replace(trouble=trouble, replacement=None)
+
     if not result.skipped:
         return CopyStatus()
     # The voter that differed may be the one that is away, and the one that agrees only a new copy.
@@ -50,6 +52,7 @@ def _conclude_difference(
     reason = f"its copy differs from a majority of the voters in {name_databases(own)}"
     sources = tuple(each for each in result.compared if each not in result.differing)
     groups = (group for each in result.undecided.values() for group in each if address in group)
+
     # Without a source all members would withhold their copies, and a backup would be impossible.
     is_withheld = before.is_withheld or bool(own and sources) or any(map(voters.isdisjoint, groups))
     outvoted = tuple(sorted({*own, *before.outvoted_in}))
@@ -59,8 +62,11 @@ def _conclude_difference(
         outvoted_in=outvoted[:MAX_OUTVOTED],
         is_suspect=before.is_suspect,
     )
+
     if result.undecided:  # a new copy would be a second vote for whatever its source has there
-        trouble = f"{_WITHHELD}; " * is_withheld + result.describe_undecided()
+        trouble = result.describe_undecided()
+        if is_withheld:
+            trouble = f"{_WITHHELD}; {trouble}"
     elif not sources:
         trouble = (
             f"{reason}, but every member's copy differs in some database, so nothing is replaced:"

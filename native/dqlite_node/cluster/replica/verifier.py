@@ -34,16 +34,17 @@ from dqlite_node.errors import ClusterError, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
 
-#: Seconds between two comparisons, on average. They double from the first to the second.
-FIRST_INTERVAL, INTERVAL = 3.0, 15.0
+FIRST_INTERVAL = 3.0  #: average seconds between two comparisons, at first
+INTERVAL = 15.0  #: the interval doubles up to this
 MAX_WAIT = 5.0  #: seconds for the first comparison, from when the member leads or has caught up
-POLL, RETRY = 0.01, 0.2  #: seconds between checks whether that can begin, and between attempts
+POLL = 0.01  #: seconds between checks whether that can begin
+RETRY = 0.2  #: seconds between attempts
 MAX_REFUSAL = 30.0  #: seconds for which a suspect or slow leader refuses clients
 MAX_AGE = 120.0  #: seconds without a comparison, after which the status warns
 LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
-#: Seconds to rule out damage: before a difference is reported, and before a copy is replaced.
-SHORT_SCRUB, LONG_SCRUB = 2.0, 6 * 3600.0
+SHORT_SCRUB = 2.0  #: seconds to rule out damage before a difference is reported
+LONG_SCRUB = 6 * 3600.0  #: the same before a copy is replaced
 _DISPUTE_ENDED = (
     "its copy is no longer disputed; unless you or a majority chose a copy, the leader's data has"
     " overwritten the difference, and may be the wrong data: check it, or restore a backup"
@@ -75,6 +76,7 @@ class Verifier:
         self._members = members
         self._is_caught_up = is_caught_up
         self._publish = publish
+
         self._lock = threading.Lock()
         self._version = 0  # counts changes of the member's data, other than by the log
         self._leads_since = math.inf  # monotonic
@@ -115,7 +117,8 @@ class Verifier:
 
         One whose copy is only suspect serves if nobody has taken over after `MAX_REFUSAL`.
         """
-        now, leads = time.monotonic(), libdqlite.leads()
+        now = time.monotonic()
+        leads = libdqlite.leads()
         with self._lock:
             self._leads_since = min(self._leads_since, now) if leads else math.inf
             self._apply()
@@ -146,7 +149,9 @@ class Verifier:
             self._store(self.status._replace(abstains=True))
 
     def _load(self) -> None:
-        self.status = self._stored = read_copy_status(self._directory)
+        self._stored = read_copy_status(self._directory)
+        self.status = self._stored
+
         # Without a base, all data comes from the log, whose entries Raft itself compares.
         self.awaits_check = len(self._members.ids) > 1 and _has_base(self._directory)
         self._compared_at = -math.inf if self.awaits_check else time.monotonic()
@@ -170,8 +175,10 @@ class Verifier:
             self._stored = status
 
     def _step(self) -> float:
-        version, leads = self._version, libdqlite.leads()
+        version = self._version
+        leads = libdqlite.leads()
         roles = {each.address: each.role for each in self._members.members}
+
         # The stored role is seconds old, and a spare that was promoted may be about to lead.
         has_log = leads or (self.awaits_check and libdqlite.lag() is not None)
         if not has_log and roles.get(self._settings.address) == Role.SPARE:
@@ -208,31 +215,39 @@ class Verifier:
 
     def _compare(self, version: int) -> bool:
         """Compare once and store the status; return whether a retry would show nothing new."""
-        address, members = self._settings.address, self._members
-        result, voters = Verification(0, (address,)), {address}
+        address = self._settings.address
+        members = self._members
+        result = Verification(0, (address,))
+        voters = {address}
         before = self.status
         if members.addresses:
             is_first = self.awaits_check and math.isinf(self._deadline)
             self._deadline = min(self._deadline, time.monotonic() + MAX_WAIT)
             left = self._deadline - time.monotonic()
             timeout = max(left, RETRY) if self.awaits_check else TIMEOUT
+
             client = members.client(LEADER_TIMEOUT)
-            if members.is_other_cluster(listed := client.cluster()):
+            listed = client.cluster()
+            if members.is_other_cluster(listed):
                 raise ClusterError("another cluster answers at the members' addresses")
             voters = {each.address for each in listed if each.role == Role.VOTER}
             result = client.compare(listed, timeout, majority_with=address if is_first else "")
             result = self._rule_out_damage(client, listed, result)
             before = self._consult_peers(client, result, voters)
+
         status = conclude(result, address, voters, before)
         is_certain = _difference(result, address) in (None, self._scrubbed)
-        status = status if is_certain else status._replace(replacement=None)
+        if not is_certain:  # it may be damage, which a repair of single pages removes
+            status = status._replace(replacement=None)
         is_compared = was_compared(result, address, voters)
         self._record(status, version, result.entry, is_compared=is_compared)
         self._failure = "; ".join(f"{each}: {reason}" for each, reason in result.skipped.items())
+
         with self._lock:
             if version == self._version and has_quorum_answered(result, voters):
                 self._lacks_answers = False
                 self._apply()
+
         is_urgent = self.awaits_check or self._is_on_hold or status.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
         return ends_wait(result, address, voters)
@@ -241,9 +256,11 @@ class Verifier:
         self, client: PeerClient, result: Verification, voters: set[str]
     ) -> CopyStatus:
         """Return the last status, updated where it depends on the states of the other copies."""
-        address, status = self._settings.address, self.status
+        address = self._settings.address
+        status = self.status
         if self.is_unchecked and result.undecided and not status.is_undecided:
             status = status._replace(is_suspect=True)
+
         with suppress(Error):  # the next comparison asks again
             if status.is_suspect and was_compared(result, address, voters):
                 is_still = is_suspect(result, address, voters, client.profile)
@@ -266,11 +283,13 @@ class Verifier:
         self._scrubbed = None
         if difference is None:
             return result
+
         # A difference is acted on soon; only the replacement waits for all pages of a large copy.
         is_known = self.status.is_withheld or (self.status.is_undecided and result.undecided)
         limit = LONG_SCRUB if is_known and not self.awaits_check else SHORT_SCRUB
         timeout = MAX_WAIT if self.awaits_check else limit + TIMEOUT
         scrub = Scrub(result.compared if result.undecided else (address,), limit)
+
         with suppress(Error):
             result = client.compare(listed, timeout, quick=False, scrub=scrub)
             if address not in result.unchecked:
@@ -289,6 +308,7 @@ class Verifier:
                 return
             if is_compared:
                 self._compared_at = time.monotonic()
+
             address = self._settings.address
             if self.status.is_undecided and not status.trouble:
                 _log.warning("member %s, at entry %d: %s", address, entry, _DISPUTE_ENDED)
@@ -298,7 +318,7 @@ class Verifier:
 
 
 def _difference(result: Verification, address: str) -> object:
-    """Return the differences that concern a member, to recognize them again; None without any."""
+    """Return the differences that concern a member, to recognize them again, or None."""
     own = result.differing.get(address)
     return (own, result.undecided) if own or result.undecided else None
 
