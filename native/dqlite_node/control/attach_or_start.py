@@ -34,6 +34,7 @@ def start_or_attach(
             f"the member in {own} would wait for itself: a module of its SQL functions starts it",
             hint="move the functions to a module that does not start or use the member on import",
         )
+
     started = time.monotonic()
     is_stopping = False  # the last answer came from a member that stops
     has_met_stop = False  # any answer did
@@ -54,10 +55,13 @@ def start_or_attach(
             raise
         if process.facts:
             return process
+
         waited = time.monotonic() - started
         is_late = waited > (ATTACH_TIMEOUT if timeout is None else timeout)
-        if failure := _failure(process, may_retry=not (hello.get("has_waited") or is_late)):
+        may_retry = not (hello.get("has_waited") or is_late)
+        if failure := _failure(process, may_retry=may_retry):
             raise failure
+
         if process.answer:
             is_stopping = process.answer["event"] == "ending" and not process.is_child
             has_met_stop |= is_stopping and "options" not in process.answer  # else it restarts
@@ -67,6 +71,7 @@ def start_or_attach(
             raise late
         if is_late:
             raise channel.in_use(hello["options"]["data_dir"])
+
         hello = {**hello, "inherited": process.answer.get("options", hello["inherited"])}
         hello["has_waited"] = waited >= DETACH_TIMEOUT
         time.sleep(RETRY_INTERVAL)
@@ -89,7 +94,10 @@ def _wait(
     *,
     is_stopping: bool,
 ) -> None:
-    """Wait until the member runs, or the channel has ended; NodeStartError."""
+    """Wait until the member runs, or the channel has ended.
+
+    Raises NodeStartError if the member does not answer, or does not start, in time.
+    """
     greeting_timeout = GREETING_TIMEOUT if hello["is_shared"] else DETACH_TIMEOUT
     is_limited = not process.is_child and (timeout is None or timeout > greeting_timeout)
     if is_limited and not process.is_greeted.wait(greeting_timeout):
@@ -98,8 +106,12 @@ def _wait(
             f" process {process.pid} does not answer",
             hint="resume that process if it is paused, or end it",
         )
-    left = None if timeout is None else max(started + timeout - time.monotonic(), RETRY_INTERVAL)
-    if not process.is_decided.wait(left and min(left, threading.TIMEOUT_MAX)):
+
+    left = None
+    if timeout is not None:
+        left = max(started + timeout - time.monotonic(), RETRY_INTERVAL)
+        left = min(left, threading.TIMEOUT_MAX)
+    if not process.is_decided.wait(left):
         if is_stopping and not (process.is_child or process.options):
             raise _still_stopping(process, time.monotonic() - started)
         raise NodeStartError(
@@ -111,7 +123,7 @@ def _wait(
 
 
 def _failure(process: MemberProcess, *, may_retry: bool) -> NodeError | None:
-    """Return why there is no member; None if another attempt may succeed.
+    """Return why there is no member, or None if another attempt may succeed.
 
     may_retry: a refusal is not final, since the member's other processes may be about to detach.
     """

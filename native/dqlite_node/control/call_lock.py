@@ -30,9 +30,9 @@ class CallLock:
         return self._states.get(os.getpid()) or self._states.setdefault(os.getpid(), _LockState())
 
     def postpone(self, call: Callable[[], None]) -> bool:
-        """Return False, or, if this thread holds the lock, True: `call` then runs at its release.
+        """If this thread holds the lock, schedule `call` for its release and return True.
 
-        Waits for another thread that holds it.
+        Otherwise returns False, after waiting for any other thread that holds the lock.
         """
         state = self._state
         with state.lock:
@@ -51,6 +51,7 @@ class CallLock:
         call = None
         if not state.depth:
             call, state.postponed = state.postponed, None
+
         state.lock.release()
         if call is not None:
             call()

@@ -28,9 +28,11 @@ class MemberLog:
     def forward(self, name: str, *, is_last: bool = False) -> None:
         """Log the new lines as those of the member `name`. `is_last`: close the file then."""
         unread = self._unread
-        unread.member, unread.folder = f"member {name}", str(member_folder(self._directory))
+        unread.member = f"member {name}"
+        unread.folder = str(member_folder(self._directory))
         unread.level = max(logging.WARNING, _log.getEffectiveLevel(), _log.manager.disable + 1)
-        if os.fstat(unread.descriptor).st_size < unread.offset:
+
+        if os.fstat(unread.descriptor).st_size < unread.offset:  # the member has truncated it
             unread.offset = 0
         while chunk := os.pread(unread.descriptor, MAX_LINE_LENGTH, unread.offset):
             line, end, _ = chunk.partition(b"\n")
@@ -40,5 +42,6 @@ class MemberLog:
             self.last_lines.append(text)
             _log.log(level or logging.INFO, "%s", unread.with_name(text))
             unread.offset += len(line + end)  # only now: the program's exit may end this thread
+
         if is_last:
             unread.close()

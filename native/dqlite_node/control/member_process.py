@@ -34,7 +34,8 @@ _log = get_logger("dqlite_node")
 
 def _warn_of_unsafe_forks() -> None:
     """By default uWSGI forks without the GIL: if a thread holds it then, that worker hangs."""
-    uwsgi, option = sys.modules.get("uwsgi"), "py-call-uwsgi-fork-hooks"
+    uwsgi = sys.modules.get("uwsgi")
+    option = "py-call-uwsgi-fork-hooks"
     options = getattr(uwsgi, "opt", None)
     if uwsgi and options and option not in options and not (uwsgi.worker_id() or uwsgi.mule_id()):
         _log.warning(
@@ -60,14 +61,17 @@ class MemberProcess:
         self.is_greeted = threading.Event()  #: it has sent a message, or has ended
         self.is_decided = threading.Event()  #: the member runs, or the channel has ended
         self.is_end_expected = False
-        self._hello, self._on_change = hello, on_change
+
+        self._hello = hello
+        self._on_change = on_change
         self._directory: str = hello["options"]["data_dir"]
         self._child: Popen[bytes] | None = None
         self._member_log: MemberLog | None = None
         self._log_descriptor: int | None = None  # the descriptor that comes with "accepted"
         self._owner_pid = os.getpid()
         self._has_left = False
-        self._is_reaped, self._has_ended = threading.Event(), threading.Event()
+        self._is_reaped = threading.Event()
+        self._has_ended = threading.Event()
 
     @property
     def facts(self) -> MemberInfo | None:
@@ -103,7 +107,9 @@ class MemberProcess:
     @property
     def is_alive(self) -> bool:
         """Whether the process exists, and this program is attached; it may be paused."""
-        return not (self._has_ended.is_set() or (self.is_inherited and is_in_state(self.pid, GONE)))
+        if self._has_ended.is_set():
+            return False
+        return not (self.is_inherited and is_in_state(self.pid, GONE))
 
     @property
     def has_stopped(self) -> bool:
@@ -121,11 +127,16 @@ class MemberProcess:
         return self._child is not None and self._child.returncode == channel.DISK_FAILED
 
     def open(self, launcher: Sequence[str]) -> None:
-        """Greet the member that runs in the directory, or else a new process; NodeStartError."""
+        """Greet the member that runs in the directory, or else a new process.
+
+        Raises NodeStartError if a new process cannot be started.
+        """
         if (connection := channel.connect(self._directory)) is not None:
-            self._socket, self.pid = connection, Peer.of(connection).pid
+            self.pid = Peer.of(connection).pid
+            self._socket = connection
         else:
             self._spawn(launcher)
+
         self._socket.setblocking(True)  # whatever `socket.setdefaulttimeout` says
         self._identity = os.fstat(self._socket.fileno())
         self._send(self._hello)
@@ -135,10 +146,14 @@ class MemberProcess:
     def stop(
         self, handover: str, handover_timeout: float | None, stop_timeout: float, reason: str = ""
     ) -> None:
-        """Detach; after the last program, the member stops. NodeStopError if it was killed."""
+        """Detach from the member, which stops if this was its last program.
+
+        Raises NodeStopError if it did not stop cleanly, or had to be killed.
+        """
         if handover_timeout is None:
             handover_timeout = self.options["handover_timeout"]
         handover_timeout = max(0.0, handover_timeout)  # or it would use up `stop_timeout`
+
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
         self._send({"stop": handover, "seconds": handover_timeout, "reason": reason})
@@ -146,6 +161,7 @@ class MemberProcess:
             if not self._hello["is_shared"]:  # else `stop_at_exit` waits for it
                 self.leave()
             return
+
         if not self._await_end(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
             self.kill()
             problem = "no answer in time"
@@ -161,7 +177,8 @@ class MemberProcess:
         """Whether the process ends in time. The time begins again while it fills its archive."""
         seen = None
         while not self._has_ended.wait(timeout):
-            before, seen = seen, self.state.get("archiving")
+            before = seen
+            seen = self.state.get("archiving")
             if seen == before:
                 return False
         return True
@@ -175,7 +192,7 @@ class MemberProcess:
             self._has_ended.wait()
 
     def send_signal(self, number: int) -> bool:
-        """Send a signal; False if the process is gone, or out of this program's reach."""
+        """Send a signal. Returns False if the process is gone, or out of this program's reach."""
         if not self.pid or self._has_ended.is_set() or self._is_reaped.is_set():
             return False
         try:
@@ -205,7 +222,8 @@ class MemberProcess:
         """
         with suppress(OSError):
             if not self.is_inherited:
-                self.is_end_expected = self._has_left = True
+                self.is_end_expected = True
+                self._has_left = True
                 self.send_signal(signal.SIGCONT)  # it may be paused
                 self._socket.shutdown(socket.SHUT_RDWR)
             # A daemon may have closed all descriptors, and opened others.
@@ -223,10 +241,15 @@ class MemberProcess:
                 address=self.address,
                 hint="check the disk; the member starts again as soon as it works",
             )
+
         # `subprocess` says 0 if the program ignores SIGCHLD, or if another part of it, such as
         # gunicorn's master, has waited for the process.
-        is_unknown = self.facts is not None and not self.has_stopped
-        returncode = (self._child and self._child.returncode) or (None if is_unknown else 0)
+        returncode: int | None
+        if self._child and self._child.returncode:
+            returncode = self._child.returncode
+        else:
+            is_unknown = self.facts is not None and not self.has_stopped
+            returncode = None if is_unknown else 0
         return NodeCrashed.from_returncode(returncode, self.name, lines)
 
     def _spawn(self, launcher: Sequence[str]) -> None:
@@ -237,7 +260,10 @@ class MemberProcess:
         except OSError as error:
             message = f"cannot start the process of member {self.name}: {error}"
             raise NodeStartError(message, address=self.address) from error
-        self._child, self.pid, self._member_log = child, child.pid, MemberLog(log, self._directory)
+
+        self._member_log = MemberLog(log, self._directory)
+        self._child = child
+        self.pid = child.pid
         threading.Thread(target=self._reap, args=[child], daemon=True).start()
 
     def _reap(self, child: Popen[bytes]) -> None:
@@ -264,6 +290,7 @@ class MemberProcess:
                 )
                 if extra and extra[0][2]:
                     self._log_descriptor = int.from_bytes(extra[0][2], sys.byteorder)
+
                 messages, rest = channel.decode(rest + data)
                 try:
                     for message in messages:
@@ -271,6 +298,7 @@ class MemberProcess:
                 except NodeStartError as error:
                     self._handle({"event": "refused", **channel.describe(error)})
                     break
+
         if not self.is_inherited:
             self._finish()
 
@@ -286,6 +314,7 @@ class MemberProcess:
         elif event == "state":
             if self._member_log:
                 self._member_log.forward(self.name)
+
             has_started = "facts" in message and not self.is_decided.is_set()
             if has_started and not self.options["address"]:
                 socket_routes.add(self._socket, self._directory, message)
@@ -293,6 +322,7 @@ class MemberProcess:
             if has_started and self._hello["is_shared"]:
                 reason = channel.WORKER_EXIT if is_worker() else channel.EXIT
                 stop_at_exit.stop_at_exit(self._socket, self._stop_message(reason))
+
             self._on_change(self)
             if has_started:
                 self.is_decided.set()
@@ -321,12 +351,15 @@ class MemberProcess:
             self._is_reaped.wait()
         elif not self._has_left:
             wait_for_state(self.pid, GONE)  # its port and its lock are free only then
+
         stop_at_exit.forget(self._socket)
         self._socket.close()
+
         if self._member_log:
             self._member_log.forward(self.name, is_last=True)
         if not self.is_end_expected and (self.facts or (self._child and not self.answer)):
             self._log_end()
+
         for event in (self._has_ended, self.is_greeted, self.is_decided):
             event.set()
         self._on_change(self)

@@ -7,7 +7,9 @@ import threading
 import weakref
 from typing import Any
 
-FIRST_DELAY, GROWTH, MAX_DELAY = 0.1, 4, 5.0  #: seconds, factor, seconds
+FIRST_DELAY = 0.1  #: seconds
+GROWTH = 4  #: the factor from one delay to the next
+MAX_DELAY = 5.0  #: seconds
 
 
 class RestartPolicy:
@@ -23,14 +25,16 @@ class RestartPolicy:
         self._starts: list[tuple[float, bool]] = []  # when, and whether it follows a crash
 
     def delay(self, now: float, *, after_crash: bool) -> float | None:
-        """Return the seconds to wait before the next start; None if there must be none."""
+        """Return the seconds to wait before the next start, or None if there must be none."""
         if after_crash and not self._limit:
             return None
+
         self._starts = [start for start in self._starts if now - start[0] < self._window]
         wait = min(FIRST_DELAY * GROWTH ** len(self._starts), MAX_DELAY)
         crashes = [when for when, is_crash in self._starts if is_crash]
         if after_crash and len(crashes) >= self._limit:
             wait = max(wait, crashes[-self._limit] + self._window - now)
+
         self._starts.append((now + wait, after_crash))
         return wait
 

@@ -20,7 +20,8 @@ _PF_FORKNOEXEC = 0x40  #: the kernel's flag for a process that still runs its pa
 
 def is_worker() -> bool:
     """Whether this process is a fork, or was started by `multiprocessing`."""
-    if (module := sys.modules.get("multiprocessing.process")) and module.parent_process():
+    module = sys.modules.get("multiprocessing.process")
+    if module and module.parent_process():
         return True
     with suppress(OSError):
         flags = Path("/proc/self/stat").read_bytes().rpartition(b") ")[2].split()[6]
@@ -35,11 +36,14 @@ def stop_unused(directory: Path, handover_timeout: float) -> None:
     """
     if (connection := channel.connect(directory)) is None:
         return
+
     name = channel.member_name(None, directory)
     seconds = max(0.0, handover_timeout)
     message = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
     timeout = min(seconds + TIMEOUT, TIMEOUT_MAX)
-    pid, rest = Peer.of(connection).pid, b""
+    pid = Peer.of(connection).pid
+    rest = b""
+
     with connection, ExitStack() as stack, suppress(ConnectionError):  # it has just ended
         connection.settimeout(timeout)
         try:

@@ -17,12 +17,14 @@ _channels: dict[str, WeakKeyDictionary[socket.socket, object]] = {}
 
 
 def add(channel: socket.socket, directory: str, state: Message) -> None:
-    """Record the route to the member that has reported `state`; NodeStartError if it is ambiguous.
+    """Record the route to the member that has reported `state`.
 
     A directory and its copy have the same address if two containers have them at the same path.
+    Raises NodeStartError if that makes the route ambiguous.
     """
     address = MemberInfo(*state["facts"]).address
     is_by_file = os.fsdecode(channel.getpeername()).endswith(CHANNEL_SOCKET)
+
     known = _channels.setdefault(address, WeakKeyDictionary())
     has_copy = any(old.fileno() >= 0 and lock != state["lock"] for old, lock in list(known.items()))
     if has_copy and (is_by_file or address in socket_files):
@@ -30,6 +32,7 @@ def add(channel: socket.socket, directory: str, state: Message) -> None:
             f"this process already uses a copy of {directory}, whose member has the same address",
             hint="use one process for each, or mount them at different paths in their containers",
         )
+
     known[channel] = state["lock"]
     if is_by_file:
         path = member_folder(directory).resolve() / SQL_SOCKET

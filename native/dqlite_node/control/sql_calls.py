@@ -63,8 +63,13 @@ class SqlCalls:
     def open_db(self, name: str) -> None:
         """Choose the database for the calls below; the first write creates it.
 
-        Raises NodeError if a transaction is open, NodeNotRunningError, and InterfaceError for an
-        invalid name.
+        Args:
+            name: The name of the database.
+
+        Raises:
+            NodeError: A transaction is open in another database.
+            NodeNotRunningError: The member is not running.
+            InterfaceError: The name is invalid.
         """
         with self._sql_lock:
             self._require_running()
@@ -72,14 +77,24 @@ class SqlCalls:
                 current = self._connections.get(self._database)
                 if current is not None and current.in_transaction:
                     raise NodeError(f"commit first: a transaction is open in {self._database!r}")
-            dqlite_dbapi.parse_options(self.address, name)
+
+            dqlite_dbapi.parse_options(self.address, name)  # only to check the name
             self._database = name
 
     def exec(self, sql: str, params: Parameters = None) -> tuple[int, int]:
-        """Run a statement; returns the last inserted row id and the number of affected rows.
+        """Run a statement. Without `begin`, it is committed at once.
 
-        Both are 0 for a statement that has none. Without `begin` each statement is committed at
-        once. Raises the driver's errors, and ClusterQuorumLostError if too few voters are up.
+        Args:
+            sql: The statement.
+            params: The values for its placeholders, as a sequence or a mapping.
+
+        Returns:
+            The last inserted row id and the number of affected rows, each 0 if there is none.
+
+        Raises:
+            ClusterQuorumLostError: Too few voters are up.
+            NodeError: The member is not running, or `open_db` was not called.
+            dqlite_dbapi.Error: The statement has failed.
         """
         with self._sql_lock:
             cursor = self._execute(sql, params)
@@ -93,14 +108,26 @@ class SqlCalls:
         consistency: str = "leader",
         staleness: float = 1.0,
     ) -> list[Row]:
-        """Return all rows of a statement as dictionaries {column: value}; errors as for `exec`.
+        """Run a statement, and return all its rows.
 
-        consistency: `leader` (or `strong`) reads at the leader; `linearizable` also lets a majority
-        confirm that it still leads; `stale` reads this member's own copy, if that is at most
-        `staleness` seconds old, else at the leader.
+        Args:
+            sql: The statement.
+            params: The values for its placeholders, as a sequence or a mapping.
+            consistency: `leader` (or `strong`) reads at the leader. `linearizable` also lets a
+                majority confirm that it still leads. `stale` reads this member's own copy if
+                that is recent enough, and otherwise at the leader.
+            staleness: The maximum age, in seconds, of the copy that `stale` reads.
+
+        Returns:
+            A dictionary `{column: value}` for each row.
+
+        Raises:
+            NodeError: The value of `consistency` is unknown.
+            dqlite_dbapi.Error: As for `exec`.
         """
         if consistency not in CONSISTENCIES:
             raise NodeError(f"consistency {consistency!r} is not one of {', '.join(CONSISTENCIES)}")
+
         with self._sql_lock:
             local = self._read_replica(sql, params, staleness) if consistency == "stale" else None
             if local is not None:
@@ -115,7 +142,11 @@ class SqlCalls:
             self._execute("BEGIN IMMEDIATE")
 
     def commit(self) -> None:
-        """Commit the transaction, if there is one; CommitUnknown if the answer was lost."""
+        """Commit the transaction, if there is one.
+
+        Raises:
+            CommitUnknown: The answer was lost, so the transaction may have been committed.
+        """
         with self._sql_lock:
             self._connection().commit()
 
@@ -153,10 +184,9 @@ class SqlCalls:
     def _connection(self) -> Connection[Row]:
         name = self._name()
         if name not in self._connections:
+            members = read_cluster(member_folder(self.data_dir))
             self._connections[name] = dqlite_dbapi.connect(
-                prefer_cluster(
-                    read_cluster(member_folder(self.data_dir)), self._addresses, self.client_options
-                ),
+                prefer_cluster(members, self._addresses, self.client_options),
                 name,
                 autocommit=True,
                 row_factory=dqlite_dbapi.dict_row,
@@ -167,11 +197,12 @@ class SqlCalls:
         return self._connections[name]
 
     def _read_replica(self, sql: str, params: Parameters, staleness: float) -> list[Row] | None:
-        """Read this member's own copy; None if that may be too old."""
+        """Read this member's own copy. Returns None if that may be too old."""
         name = self._name()
         if name not in self._replica_readers:
             options = dqlite_dbapi.parse_options(self._addresses, name, **self.client_options)
             self._replica_readers[name] = ReplicaReader(options, self.address)
+
         result = self._replica_readers[name].query(sql, params or (), staleness, self._sql_timeout)
         if result is None:
             return None
@@ -183,6 +214,7 @@ class SqlCalls:
             health = client.health(HEALTH_TIMEOUT)
         if not health.is_known or health.has_quorum:
             return error
+
         return ClusterQuorumLostError(
             f"no quorum: {health.voters_reachable} of {health.voters} voters can be reached,"
             f" {health.quorum} are needed",

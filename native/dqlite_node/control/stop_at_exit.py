@@ -27,25 +27,39 @@ class _Channel:
     """The channel to a shared member. It keeps all that it needs in attributes."""
 
     def __init__(self, descriptor: int, message: channel.Message) -> None:
-        self._descriptor, self._pid = descriptor, os.getpid()
+        self._descriptor = descriptor
+        self._pid = os.getpid()
+
         # Forked processes inherit this pipe with the channel, so it tells whether any is left.
         self._pipe = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, *self._pipe)}
+
         self._message = channel.encode(message)
         self._timeout = min(message["seconds"] + TIMEOUT, TIMEOUT_MAX)
-        self._chunk, self._flags = channel.CHUNK, _socket.MSG_NOSIGNAL
+        self._chunk = channel.CHUNK
+        self._flags = _socket.MSG_NOSIGNAL
+
         # Functions in C, which gevent and eventlet do not replace.
-        self._getpid, self._fstat, self._dup = posix.getpid, posix.fstat, posix.dup
-        self._read, self._close, self._socket = posix.read, posix.close, _socket.socket
+        self._getpid = posix.getpid
+        self._fstat = posix.fstat
+        self._dup = posix.dup
+        self._read = posix.read
+        self._close = posix.close
+        self._socket = _socket.socket
 
     def _is_open(self) -> bool:
-        """A daemon may have closed all descriptors, and opened others. Raises OSError."""
+        """Whether the descriptors still belong to the same files.
+
+        A daemon may have closed all descriptors, and opened others. Raises OSError if one is
+        closed.
+        """
         return all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
 
     def close_pipe(self) -> None:
         with suppress(OSError):
-            for each in self._pipe if self._is_open() else ():
-                os.close(each)
+            if self._is_open():
+                for each in self._pipe:
+                    os.close(each)
 
     def stop(self) -> None:
         """Detach, and wait until the channel closes: at once if other programs are attached.
@@ -54,8 +68,11 @@ class _Channel:
         """
         if self._pid != self._getpid() or not self._is_open():
             return
+
+        # The read finds the end of the pipe only if no forked process has it open.
         self._close(self._pipe[1])
         self._read(self._pipe[0], 1)
+
         connection = self._socket(fileno=self._dup(self._descriptor))
         try:
             connection.settimeout(self._timeout)
@@ -70,12 +87,21 @@ class UnreadLog:
     """A member's log from the byte `offset` on. Its warnings are printed at exit, until `close`."""
 
     def __init__(self, descriptor: int, offset: int, logger: Logger) -> None:
-        self.descriptor, self.offset, self._logger = descriptor, offset, logger
-        self.member = self.folder = ""  #: as messages name them
+        self.descriptor = descriptor
+        self.offset = offset
+        self._logger = logger
+        self.member = ""  #: as messages name it
+        self.folder = ""  #: as messages name it
         self.level = WARNING  #: the lowest that is printed
-        self._pid, self._pinned = os.getpid(), PINNED
-        self._getpid, self._fstat = posix.getpid, posix.fstat
-        self._pread, self._write = posix.pread, posix.write
+
+        # These are attributes, since the module's names are gone when `print_warnings` runs.
+        self._pid = os.getpid()
+        self._pinned = PINNED
+        self._getpid = posix.getpid
+        self._fstat = posix.fstat
+        self._pread = posix.pread
+        self._write = posix.write
+
         with suppress(OSError):
             self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, 2)}
             if sys.__stderr__:  # else any file may have got its descriptor
@@ -98,10 +124,14 @@ class UnreadLog:
         return text if text.startswith((self.member, "member @")) else f"{self.member}: {text}"
 
     def print_warnings(self) -> None:
-        """Write to standard error, unless this is a fork, or has other files open. OSError."""
+        """Write to standard error, unless this is a fork, or has other files open.
+
+        Raises OSError if the log or standard error is closed.
+        """
         is_same = all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
         if not is_same or self._pid != self._getpid():
             return
+
         size = self._fstat(self.descriptor).st_size
         rest = self._pread(self.descriptor, size, self.offset if self.offset <= size else 0)
         for level, text in map(self.parse, rest.splitlines()):

@@ -111,6 +111,7 @@ class KnownCluster:
         """Record the latest state of a process whose member has started."""
         state = process.state
         if facts := process.facts:
+            # One statement, since other threads read these without a lock.
             self.address, self.options, self.state = facts.address, process.options, state
             if "members" in state:
                 self.members = [NodeInfo(*each) for each in state["members"]]
@@ -144,6 +145,7 @@ class Supervisor:
         self._start_timeout = start_timeout
         self._stop_timeout = stop_timeout
         self._launcher = tuple(launcher)
+
         self._lock = CallLock()
         self._owner_pid = os.getpid()
         self._state = NodeState.STOPPED
@@ -151,6 +153,7 @@ class Supervisor:
         self._crash: NodeCrashed | None = None
         self._failure: NodeError | None = None  # why the member is down, or was
         self._is_lost = False
+
         self.known_cluster = KnownCluster()  #: for `App`
         self._restart_policy = RestartPolicy(restart)
         #: Set when the end of the present process must not lead to a restart any more.
@@ -170,8 +173,10 @@ class Supervisor:
     def client_options(self) -> dict[str, Any]:
         """Options of the driver for connections to the member, as of its last start."""
         options = client_options(self.known_cluster.options)
-        # Without `ssl`, the driver would offer the environment's secret to a member that has none.
-        return options or ({"ssl": False} if os.environ.keys() & SECRET_VARIABLES else {})
+        if not options and os.environ.keys() & SECRET_VARIABLES:
+            # Otherwise the driver would offer the environment's secret to a member that has none.
+            return {"ssl": False}
+        return options
 
     @property
     def is_running(self) -> bool:
@@ -196,17 +201,23 @@ class Supervisor:
     def trouble(self) -> str:
         """Everything that the member knows to be wrong, or why it is down; "" if all is well."""
         self.follow_fork()
+        # One statement, since another thread may be changing both.
         process, failure = self._process, self._failure
         if process is not None and not process.has_failed_disk:
             return str(process.state.get("trouble", ""))
-        failure = process.end() if process is not None else failure if self._state in DOWN else None
+
+        if process is not None:
+            failure = process.end()
+        elif self._state not in DOWN:
+            failure = None
         return failure.message.partition("\n")[0] if failure else ""
 
     @property
     def conflict(self) -> ClusterJoinError | None:
         """The error for a member that has data of its own, and is told to join another cluster."""
         process = self._live_process()
-        if process is None or not (reason := process.state.get("conflict")):
+        reason = process.state.get("conflict") if process is not None else None
+        if not reason:
             return None
         message = f"member {self._label} cannot join its cluster"
         return ClusterJoinError(message, address=self.address, hint=reason)
@@ -243,19 +254,29 @@ class Supervisor:
     def start(self) -> None:
         """Start the member and wait until it listens, or waits to join its cluster.
 
-        Raises NodeAlreadyRunningError, NodeStartError if the port, the directory or the id cannot
-        be used or the node was closed, and NodeCrashed if the process ended during the start.
+        Raises:
+            NodeAlreadyRunningError: The member is running.
+            NodeStartError: The port, the directory or the id cannot be used, or the node was
+                closed.
+            NodeCrashed: The process ended during the start.
         """
         self._start(self._start_timeout)
 
     def stop(self, *, handover: bool = True) -> None:
         """Hand over leadership, if another member can take it, and stop.
 
-        Does nothing if the member is not running. Raises NodeCrashed, once, if its process had
-        crashed, and NodeStopError if it had to be killed; it is stopped in both cases.
+        Does nothing if the member is not running. The member is stopped even if this raises.
+
+        Args:
+            handover: Pass False to stop without handing over.
+
+        Raises:
+            NodeCrashed: The member's process had crashed. This is raised only once.
+            NodeStopError: The member had to be killed.
         """
         if self._lock.postpone(lambda: self.stop(handover=handover)):
             return
+
         with self._transition("stop") as before:
             crash = self._crash if before is NodeState.CRASHED else None
             self._stop_process(LEADERSHIP if handover else NOTHING)
@@ -265,8 +286,14 @@ class Supervisor:
     def close(self, *, handover: bool = True, handover_timeout: float | None = None) -> None:
         """Hand over leadership and role, if others can take them, and stop for good.
 
-        `handover_timeout`: seconds, by default the option. Does not report a crash again. Raises
-        NodeStopError like `stop`.
+        Does not report a crash again.
+
+        Args:
+            handover: Pass False to stop without handing over.
+            handover_timeout: Seconds for the handover; by default the option of that name.
+
+        Raises:
+            NodeStopError: The member had to be killed.
         """
         again = partial(self.close, handover=handover, handover_timeout=handover_timeout)
         if self._lock.postpone(again):
@@ -275,9 +302,12 @@ class Supervisor:
             self._stop_process(ALL if handover else NOTHING, handover_timeout)
 
     def kill(self) -> None:
-        """Kill the member's process with SIGKILL, to simulate a crash; NodeNotRunningError.
+        """Kill the member's process with SIGKILL, to simulate a crash.
 
         The member stays down until `start`.
+
+        Raises:
+            NodeNotRunningError: The member is not running.
         """
         with self._transition("kill"):
             self._no_restart.set()
@@ -285,24 +315,34 @@ class Supervisor:
             self._forget_process()
 
     def pause(self) -> None:
-        """Freeze the member's process (SIGSTOP); NodeNotRunningError.
+        """Freeze the member's process (SIGSTOP).
 
         A paused member does not notice when this process is killed, and is then left running.
+
+        Raises:
+            NodeNotRunningError: The member is not running.
         """
         with self._transition("signal"):
             self._running_process().pause()
             self._finalizer.atexit = True  # which lets it continue
 
     def resume(self) -> None:
-        """Let a paused member continue (SIGCONT); NodeNotRunningError."""
+        """Let a paused member continue (SIGCONT).
+
+        Raises:
+            NodeNotRunningError: The member is not running.
+        """
         with self._transition("signal"):
             self._running_process().send_signal(signal.SIGCONT)
 
     def reload_tls(self) -> None:
-        """Read the files of the certificate and the secret again; NodeNotRunningError.
+        """Read the files of the certificate and the secret again.
 
         You rarely need this, since the member checks the files every second. If they cannot be
         used, the old ones stay in use (see the log).
+
+        Raises:
+            NodeNotRunningError: The member is not running.
         """
         with self._transition("signal"):
             self._running_process().send_signal(signal.SIGHUP)
@@ -317,16 +357,20 @@ class Supervisor:
             return
         if not os.access(member_folder(self._data_dir), os.X_OK):  # it has given up root's rights
             return
+
         with self._lock:
-            if self._owner_pid == os.getpid():
+            if self._owner_pid == os.getpid():  # another thread has attached meanwhile
                 return
+
             is_wanted = self._state is NodeState.RUNNING or self._state in DOWN
             inherited, self._process = self._process, None
-            self._no_restart = no_restart = threading.Event()
+            no_restart = threading.Event()
+            self._no_restart = no_restart
             if is_wanted and not self.is_lost:
                 self._state = NodeState.REJOINING
                 if not self._restart(no_restart):
                     self._restart_after(None, no_restart)
+
             if inherited is not None:
                 inherited.leave()
             self._owner_pid = os.getpid()
@@ -355,24 +399,27 @@ class Supervisor:
 
     @contextmanager
     def _transition(self, call: str) -> Iterator[NodeState]:
-        """Hold the lock for one call of TRANSITIONS; gives the state before it."""
+        """Hold the lock for one call of TRANSITIONS, and yield the state before it."""
         if call in ("kill", "signal"):
             self.follow_fork()
         with self._lock:
             self._leave_to_parent()
             self._notice_end()
+
             before = self._state
             target = TRANSITIONS[call, before]
             if not isinstance(target, NodeState):
                 message = f"cannot {call}: member {self._label} is {before.value}"
                 raise target(message, address=self.address)
+
             yield before
             self._state = target
 
     def _leave_to_parent(self) -> None:
         """In a forked process, forget the member that the parent has started."""
         if self._owner_pid != os.getpid():
-            self._owner_pid, self._no_restart = os.getpid(), threading.Event()
+            self._no_restart = threading.Event()
+            self._owner_pid = os.getpid()
             if self._process is not None:
                 self._process.leave()
                 self._forget_process()
@@ -391,7 +438,8 @@ class Supervisor:
 
     def _note_failure(self, error: NodeError) -> None:
         if isinstance(error, NodeCrashed):  # its process has logged that
-            self._state, self._crash = NodeState.CRASHED, error
+            self._state = NodeState.CRASHED
+            self._crash = error
         elif self._failure is None or self._failure.message != error.message:
             _log.error("member %s is down, and will be started again: %s", self._label, error)
         self._failure = error
@@ -400,7 +448,8 @@ class Supervisor:
         is_forked = self._owner_pid != os.getpid()
         with self._transition("start") as before:
             self._start_process(timeout, inherits=is_forked or before in DOWN, returns=returns)
-            self._crash = self._failure = None
+            self._crash = None
+            self._failure = None
 
     def _start_process(
         self, timeout: float | None, *, inherits: bool, returns: bool = False
@@ -409,11 +458,12 @@ class Supervisor:
 
         `returns`: the member has run before, so it must not begin in an empty directory.
         """
-        known, folder = self.known_cluster, member_folder(self._data_dir)
+        known = self.known_cluster
+        folder = member_folder(self._data_dir)
         is_same = "lock" in known.state and not channel.is_replaced(folder, known.state)
         hello = {
             "options": self._wanted_options(),
-            "inherited": (inherits and known.options) or None,
+            "inherited": known.options if inherits and known.options else None,
             "last_address": known.address if is_same else "",
             "returns": returns,
             "is_shared": self._is_shared,
@@ -421,16 +471,22 @@ class Supervisor:
             "release": __version__,
             "debug": _log.isEnabledFor(logging.DEBUG),
         }
+
         has_ended = threading.Event()
         on_change = partial(_on_change, known, has_ended)
         process = start_or_attach(hello, self._launcher, timeout, on_change)
+
+        # End the restart thread of the previous process; the new process gets its own.
         self._no_restart.set()
         self._no_restart = threading.Event()
-        self._process, self._is_lost = process, False
+        self._process = process
+        self._is_lost = False
         self._finalizer = weakref.finalize(self, process.release)
         self._finalizer.atexit = not self._is_shared  # forked processes may need the channel
         self._restart_after(has_ended, self._no_restart)
-        celery, pool = sys.modules.get("celery.signals"), sys.modules.get("billiard")
+
+        celery = sys.modules.get("celery.signals")
+        pool = sys.modules.get("billiard")
         if self._is_shared and celery and pool and pool.current_process().daemon:
             celery.worker_process_shutdown.connect(self._on_worker_exit, dispatch_uid=id(self))
 
@@ -461,36 +517,44 @@ class Supervisor:
 
     def _forget_process(self, state: NodeState = NodeState.STOPPED) -> None:
         self._finalizer.detach()
+        # One statement, since the properties read both without the lock.
         self._state, self._process = state, None
 
     def _plan_restart(self) -> float | None:
-        """Return the seconds until the member is started again; None if it stays down."""
+        """Return the seconds until the member is started again, or None if it stays down."""
         with self._lock:
             self._notice_end()
             crash = self._failure if isinstance(self._failure, NodeCrashed) else None
+
             # SIGTERM for a shared member may have been meant for the program that started it.
             is_stopped = crash is not None and crash.exitcode == 0
             # A deploy has removed this program's Python: only a service manager can help.
-            is_gone = isinstance(self._failure and self._failure.__cause__, FileNotFoundError)
+            cause = self._failure.__cause__ if self._failure else None
+            is_gone = isinstance(cause, FileNotFoundError)
             is_over = (is_stopped or is_gone) and not self._is_shared
-            now, after_crash = time.monotonic(), crash is not None
+
+            now = time.monotonic()
+            after_crash = crash is not None
             delay = None if is_over else self._restart_policy.delay(now, after_crash=after_crash)
             self._is_lost = delay is None
+
         if delay is not None and delay > MAX_DELAY:
             _log.error("member %s crashes too often: next start in %.0f s", self._label, delay)
         return delay
 
     def _restart(self, no_restart: threading.Event) -> bool:
-        """Start the member again; False if another attempt is needed."""
+        """Start the member again. Returns False if another attempt is needed."""
         with self._lock:
             if no_restart.is_set() or self._state not in DOWN:
                 return True
+
             is_planned = self._state is NodeState.REJOINING
             try:
                 self._start_process(self._start_timeout, inherits=True, returns=True)
             except NodeError as error:
                 self._note_failure(error)
                 return False
+
             self._state = NodeState.RUNNING
             if not is_planned:
                 _log.warning("member %s was started again", self._label)
