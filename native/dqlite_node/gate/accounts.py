@@ -18,7 +18,8 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeStartError
 from dqlite_node.gate.rights import UNRESTRICTED, Identity
 
-SALT_SIZE, KEYS_SIZE = 16, 64  #: bytes
+SALT_SIZE = 16  #: bytes
+KEYS_SIZE = 64  #: bytes
 MAX_USERS_AGE = 2.0  #: seconds for which users that the leader has confirmed count as current
 _ROLES = {"reader": {"read_only": True}, "client": {}, "operator": {"operator": True}}
 
@@ -53,16 +54,23 @@ class Accounts:
     """The secrets and users of one member. Any thread may read; attributes are replaced whole."""
 
     def __init__(self, source: Secrets, address: str, *, has_certificate: bool = False) -> None:
-        """Read the secrets; NodeStartError if they cannot be used. There are no users yet."""
+        """Read the secrets. Raises NodeStartError if they cannot be used.
+
+        There are no users until `set_users` is called.
+        """
         self.secrets: tuple[str, ...] = ()  #: the member logs in with the first, and accepts all
         self.table = UserTable()
         self.on_change: Callable[[], object] = lambda: None  #: called when the users have changed
-        self._source, self._address, self._has_certificate = source, address, has_certificate
+
+        self._source = source
+        self._address = address
+        self._has_certificate = has_certificate
         self._members = Account(UNRESTRICTED, os.urandom(SALT_SIZE))
         self._users: dict[str, Account] = {}
         self._confirmed = -math.inf
         self._problem = ""  # with the newest file
         self._ambiguous: dict[str, int] = {}  # comments that could be secrets
+
         try:
             self._read_secrets()
         except Error as error:
@@ -105,6 +113,7 @@ class Accounts:
                 _log.error("member %s keeps its old secrets: %s", self._address, error.message)
             self._problem = error.message
             return
+
         self._problem = ""
         if self.secrets != before:
             state = "is open to everybody" if self.is_open else "is secured"
@@ -133,6 +142,7 @@ class Accounts:
         if keys not in account.keys:
             what = "its secret" if name == MEMBER_USER else f"its password of user {name}"
             return f"{what} is no longer valid"
+
         is_covered = account.identity is not None and account.identity.covers(identity)
         return "" if is_covered else f"the rights of user {name} have changed"
 
@@ -151,6 +161,7 @@ class Accounts:
             text = "member %s ignores a comment in line %d of its secret; %s"
             _log.warning(text, self._address, ambiguous[word], COMMENT_HINT)
         self._ambiguous = ambiguous
+
         if secrets == self.secrets:
             return
         if OPEN in secrets and self._has_certificate:
@@ -158,7 +169,9 @@ class Accounts:
                 f"the secret has the line {OPEN}, which would let clients in without a certificate",
                 hint="remove that line: members with certificates can be given a secret directly",
             )
+
         keys = tuple(derive(each, self._members.salt) for each in set(secrets) - {OPEN})
+        # One statement, so that other threads never see secrets and keys that do not match.
         self._members, self.secrets = self._members._replace(keys=keys), secrets
 
 

@@ -16,7 +16,9 @@ class BlockingConnection:
     problem = ""  #: as of `NativeConnection`; the stub server reports none
 
     def __init__(self, raw: socket.socket, tunnel: Tunnel | None, received: bytes = b"") -> None:
-        self._raw, self._tunnel, self._received = raw, tunnel, received
+        self._raw = raw
+        self._tunnel = tunnel
+        self._received = received
         self._closing = threading.Lock()
         self.settimeout = raw.settimeout
 
@@ -25,7 +27,11 @@ class BlockingConnection:
         plain, self._received = self._received, b""
         if (tunnel := self._tunnel) is None:
             return plain or self._raw.recv(size)
-        while not plain and not tunnel.has_ended and (chunk := self._raw.recv(size)):
+
+        while not plain and not tunnel.has_ended:
+            chunk = self._raw.recv(size)
+            if not chunk:
+                break
             plain = tunnel.unseal(chunk)
         return plain
 

@@ -22,14 +22,16 @@ class Login:
     account: Account
 
     def __init__(self, first: str, certificate: bytes, find: Callable[[str], Account]) -> None:
-        """`first`: the client's message; ValueError if it is malformed.
+        """Read the client's `first` message. Raises ValueError if it is malformed.
 
         `certificate`: the one that the member has shown, in DER form. `find` looks a name up.
         """
         from scramp import ScramException, ScramMechanism
 
-        self._first, self._binding = first, binding(certificate)
-        self._mechanism, self._nonce = ScramMechanism(MECHANISM), os.urandom(_NONCE_SIZE).hex()
+        self._first = first
+        self._binding = binding(certificate)
+        self._mechanism = ScramMechanism(MECHANISM)
+        self._nonce = os.urandom(_NONCE_SIZE).hex()
         self._malformed = (ScramException, ValueError, LookupError, TypeError)
 
         def look_up(name: object) -> tuple[bytes, bytes, bytes, int]:
@@ -44,9 +46,11 @@ class Login:
             raise ValueError(f"the login is malformed: it must use {needed}") from None
 
     def check(self, proof: str) -> tuple[str, bytes] | None:
-        """Return the member's own proof and the keys that fit; None if no password does."""
-        result, valid = None, self.account.keys
-        for keys in (*valid, *(os.urandom(KEYS_SIZE) for _ in range(_PASSWORDS - len(valid)))):
+        """Return the member's own proof and the keys that fit, or None if no password does."""
+        result = None
+        valid = self.account.keys
+        decoys = [os.urandom(KEYS_SIZE) for _ in range(_PASSWORDS - len(valid))]
+        for keys in (*valid, *decoys):
             # A server of scramp knows one password, so each gets one with the same challenge.
             with suppress(*self._malformed):
                 server = self._server(lambda _, keys=keys: self._auth_info(keys))

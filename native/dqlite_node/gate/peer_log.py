@@ -26,6 +26,7 @@ class PeerLog:
         now = time.monotonic()
         if now - self._logged.get((peer, text), -quiet) < quiet:
             return
+
         if len(self._logged) > MAX_LINES:
             self._logged.clear()
         self._logged[peer, text] = now

@@ -22,6 +22,7 @@ def own_context() -> tuple[ssl.SSLContext, bytes]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0
+
     with _as_file(certificate) as certificate_path, _as_file(key) as key_path:
         context.load_cert_chain(certificate_path, key_path)
     return context, ssl.PEM_cert_to_DER_cert(certificate.decode())
@@ -33,12 +34,14 @@ def _new_pair() -> tuple[bytes, bytes]:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    key, pem = ec.generate_private_key(ec.SECP256R1()), serialization.Encoding.PEM
+    key = ec.generate_private_key(ec.SECP256R1())
+    pem = serialization.Encoding.PEM
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "dqlite")])
     now = datetime.datetime.now(datetime.timezone.utc)
     builder = x509.CertificateBuilder(
         name, name, key.public_key(), x509.random_serial_number(), now, _NO_EXPIRY
     )
+
     private = key.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 FREE_FAILURES = 10  #: failures that are answered at once
-DELAY_STEP, MAX_DELAY = 0.1, 1.0  #: seconds of delay: for each further failure, and at most
+DELAY_STEP = 0.1  #: seconds of delay for each further failure
+MAX_DELAY = 1.0  #: seconds
 RESET_AFTER = 60.0  #: seconds without a failure after which the earlier ones are forgotten
 MAX_WAITING = 64  #: attempts of one address and name that are delayed at a time
 MAX_KEYS = 4096
@@ -29,7 +30,8 @@ class Throttle:
 
     def delay(self, key: Key) -> float:
         """Return the seconds that the next attempt has to wait for its answer."""
-        return min(max(self._count(key) + 1 - FREE_FAILURES, 0) * DELAY_STEP, MAX_DELAY)
+        excess = max(self._count(key) + 1 - FREE_FAILURES, 0)
+        return min(excess * DELAY_STEP, MAX_DELAY)
 
     def is_full(self, key: Key) -> bool:
         """Whether so many attempts are waiting that the next one must not be checked."""

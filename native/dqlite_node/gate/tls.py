@@ -47,12 +47,19 @@ _log = get_logger("dqlite_node")
 class TLSFiles:
     """PEM files for TLS between members and with clients.
 
-    ca: certificates of the trusted authorities. cert, key: the member's own; leave `key` out if
-    `cert` has both. key_password: for an encrypted key.
-    server_name: a name that all members have in their certificates; by default, a member's
-        certificate must name the host of its address.
-    default_role: role of certificates without one, such as go-dqlite's; None refuses them.
-    connections: maximum number from one client address; members do not count.
+    Args:
+        ca: The certificates of the trusted authorities.
+        cert: The member's own certificate.
+        key: Its private key. Leave it out if `cert` has both.
+        key_password: The password of an encrypted key.
+        server_name: A name that all members have in their certificates. By default, a member's
+            certificate must name the host of its address.
+        default_role: The role of certificates without one, such as go-dqlite's. None refuses them.
+        connections: The maximum number of connections from one client address. Members do not
+            count.
+
+    Raises:
+        NodeError: `default_role` is not a role, or `connections` is less than 1.
     """
 
     ca: str
@@ -68,6 +75,7 @@ class TLSFiles:
             value = getattr(self, name)
             if value is not None:
                 object.__setattr__(self, name, os.path.abspath(os.fspath(value)))
+
         if self.default_role not in (None, *ROLES):
             raise NodeError(f"default_role {self.default_role!r} is not one of {', '.join(ROLES)}")
         if self.connections < 1:
@@ -75,7 +83,14 @@ class TLSFiles:
 
     @classmethod
     def from_json(cls, data: Mapping[str, Any] | None) -> TLSFiles | None:
-        """Rebuild files that went through `dataclasses.asdict` and JSON."""
+        """Rebuild files that went through `dataclasses.asdict` and JSON.
+
+        Args:
+            data: The fields by name, or None.
+
+        Returns:
+            The files, or None if `data` is None.
+        """
         return None if data is None else cls(**data)
 
     @property
@@ -91,11 +106,22 @@ class TLSFiles:
         }
 
     def name_for(self, address: str) -> str:
-        """Return the name that the certificate of the member at `address` must have."""
+        """Return the name that a member's certificate must have.
+
+        Args:
+            address: The member's address, as `host:port`.
+
+        Returns:
+            `server_name` if it is set, and otherwise the host.
+        """
         return self.server_name or split_address(address)[0]
 
     def client_context(self) -> ssl.SSLContext:
-        """Make a context to connect to peers; InterfaceError names a bad file."""
+        """Make a context to connect to peers.
+
+        Raises:
+            InterfaceError: A file cannot be used. The message names it.
+        """
         return tls_context(ca=self.ca, cert=self.cert, key=self.key, key_password=self.key_password)
 
     def server_context(self) -> ssl.SSLContext:
@@ -103,6 +129,7 @@ class TLSFiles:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
+
         if os.path.isdir(self.ca):
             context.load_verify_locations(capath=self.ca)
         else:
@@ -112,8 +139,10 @@ class TLSFiles:
 
     def authorities(self) -> dict[bytes, float]:
         """Return the keys of the authorities, and when each expires; their names may be equal."""
-        ca, links = Path(self.ca), []
-        for path in ca.glob(_HASHED) if ca.is_dir() else [ca]:
+        ca = Path(self.ca)
+        paths = ca.glob(_HASHED) if ca.is_dir() else [ca]
+        links = []
+        for path in paths:
             with suppress(OSError, ValueError, IndexError):  # OpenSSL passes over it as well
                 links += [
                     Link.from_der(base64.b64decode(each))
@@ -146,6 +175,7 @@ class Certificate(NamedTuple):
         ids = {uri[len(ID_URI) :] for uri in uris if uri.startswith(ID_URI)}
         if not roles and default_role is not None:
             roles = {default_role}
+
         return cls(
             frozenset(_normalize(v) for kind, v in alternatives if kind in ("DNS", "IP Address")),
             frozenset(roles & ROLES.keys()),
@@ -191,7 +221,7 @@ class Chain(NamedTuple):
         return cls(frozenset(used), min(ends, default=math.inf))
 
     def end(self, authorities: Mapping[bytes, float]) -> float:
-        """Return when the trust ends, if these are the authorities now; 0 if one has left."""
+        """Return when the trust ends, if these are the authorities now, or 0 if one has left."""
         return min([self.expires, *(authorities.get(key, 0.0) for key in self.authorities)])
 
 
@@ -211,13 +241,14 @@ class Credentials(NamedTuple):
 def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credentials:
     """Read the files, and check that a peer would accept this member at `address`.
 
-    NodeStartError if they cannot be used, do not belong together or have expired, or if the
+    Raises NodeStartError if they cannot be used, do not belong together or have expired, or if the
     certificate lacks the address's host or the role of a member.
 
     `has_logins`: peers may come without a certificate.
     """
     try:
-        client, server = files.client_context(), files.server_context()
+        client = files.client_context()
+        server = files.server_context()
         authorities = files.authorities()
         session = connected_pair(client, server, files.name_for(address))[0].tls
     except ssl.SSLCertVerificationError as error:
@@ -228,12 +259,14 @@ def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credenti
         raise _unusable(address, error.message, error.hint) from error
     except (OSError, ValueError) as error:
         raise _unusable(address, f"{files.cert}: {error}") from error
+
     own = Certificate.from_peer(session.getpeercert(), files.default_role)
     own = own._replace(expires=Chain.of(session, authorities).end(authorities))
     if MEMBER not in own.roles:
         raise _unusable(address, f"{files.cert} has no role {ROLE_URI}{MEMBER}")
     if 0 in own.ids:
         raise _unusable(address, f"{files.cert} has a URI {ID_URI}... without a member's id")
+
     if has_logins:
         server.verify_mode = ssl.CERT_OPTIONAL
     return Credentials(server, client, own, authorities, session.getpeercert(True) or b"")
@@ -254,6 +287,8 @@ def connected_pair(
     pair = Tunnel(client, name), Tunnel(server, is_server=True)
     flows = {side: side.handshake() for side in pair}
     message = b"".join(next(flow) for flow in flows.values())  # only the client has one
+
+    # The sides take turns, the server first. A side leaves `flows` when it has finished.
     for side in pair[::-1] * _MAX_ROUNDS:
         if side not in flows:
             side.unseal(message)  # session tickets
@@ -270,7 +305,7 @@ class Keyring:
     """The credentials in use; replaces them when the files change."""
 
     def __init__(self, files: TLSFiles, address: str, *, has_logins: bool = False) -> None:
-        """Load the files; arguments and NodeStartError as for `load`."""
+        """Load the files. Takes the arguments of `load`, and raises NodeStartError as it does."""
         self.files = files
         self._load = partial(load, files, address, has_logins=has_logins)
         self._address = address
@@ -284,7 +319,7 @@ class Keyring:
     def trouble(self) -> str:
         """Why the newest files cannot be used, or ""."""
         problem = self._problem
-        return problem and f"it keeps its old certificate, and could not restart: {problem}"
+        return f"it keeps its old certificate, and could not restart: {problem}" if problem else ""
 
     def refresh(self, *, always: bool = False) -> None:
         """Load changed files; if they cannot be used, log that and keep the old credentials.
@@ -294,6 +329,7 @@ class Keyring:
         versions = self._watched.versions()
         if versions == self._versions and not always and not self._problem:
             return
+
         try:
             loaded = self._load()
         except NodeStartError as error:
@@ -304,7 +340,9 @@ class Keyring:
             if self._watched.versions() != versions:  # half a file may lack an authority
                 return
             self.current = loaded
-            self._versions, self._problem, self._warned = versions, "", 0.0
+            self._versions = versions
+            self._problem = ""
+            self._warned = 0.0
             _log.info("member %s has reloaded its certificate", self._address)
 
     def why_revoked(self, chain: Chain) -> str:
