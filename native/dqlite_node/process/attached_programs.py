@@ -32,8 +32,9 @@ STOP_TIMEOUT = 4.0  #: seconds that an unshared member may take to stop once its
 SHARED_STOP_TIMEOUT = 30.0  #: the same for a shared member, after its handover
 TICK = 0.1  #: seconds
 LOG = 2  #: the descriptor of an in-memory file, which the attached processes read
-#: Sizes at which the log is truncated: after IDLE_TIME seconds without a line, and at any time.
-MAX_IDLE_LOG, MAX_LOG, IDLE_TIME = 2**15, 2**23, 5.0
+MAX_LOG = 2**23  #: bytes at which the log is truncated
+MAX_IDLE_LOG = 2**15  #: the same after IDLE_TIME without a line
+IDLE_TIME = 5.0  #: seconds
 
 _log = get_logger("dqlite_node")
 
@@ -51,7 +52,8 @@ class Attachment:
         self.match: OptionMatch | None = None  #: None until it is accepted
         self.is_url = False  #: its connections follow the member to another address
         self.is_stale = False  #: it lacks the newest state
-        self._received = self._unsent = b""
+        self._received = b""
+        self._unsent = b""
 
     @property
     def may_return(self) -> bool:
@@ -60,7 +62,7 @@ class Attachment:
         return is_freed and time.monotonic() < self.requested_at + LINGER
 
     def receive(self) -> list[Message] | None:
-        """Return the messages that have arrived; None if the channel is closed."""
+        """Return the messages that have arrived, or None if the channel is closed."""
         try:
             data = self.socket.recv(channel.CHUNK)
             messages, self._received = channel.decode(self._received + data)
@@ -84,7 +86,8 @@ class Attachment:
         """Send buffered data; return whether the buffer is empty now."""
         if self._unsent:
             with suppress(OSError):
-                self._unsent = self._unsent[self.socket.send(self._unsent) :]
+                sent = self.socket.send(self._unsent)
+                self._unsent = self._unsent[sent:]
         return not self._unsent
 
 
@@ -99,17 +102,21 @@ class Attachments:
         self.wants_restart = False  #: whether the attached processes have to start a new member
         self.prepared = 0  #: how many PREPARE commands the main thread has carried out
         self._prepare_count = 0  # how many were queued
-        self._options, self._hello = options, hello
+
+        self._options = options
+        self._hello = hello
         self._parent = os.getppid()
         self._starter = Attachment(starter)
         self._starter.is_url = hello.get("is_url", False)
         self._processes = [self._starter]
         self._socket_files: SocketFiles | None = None
+
         self._state: Message = {}
         self._lock = threading.RLock()
         self._is_ending = False
         self._last_used = time.monotonic()
-        self._log_size, self._last_logged = 0, 0.0
+        self._log_size = 0
+        self._last_logged = 0.0
 
     def listen(self, folder: str, pinned: Path, lock: int, owner: int) -> None:
         """Accept the starter, and from now on processes of root and of the account `owner`.
@@ -117,18 +124,22 @@ class Attachments:
         `lock`: the descriptor of the lock file in `folder`, which this process has locked.
         `pinned`: the path by which the member reaches that folder.
         """
-        self._pinned, self._owner = pinned, owner
+        self._pinned = pinned
+        self._owner = owner
         with suppress(OSError):  # a full disk
             os.pwrite(lock, secrets.token_bytes(channel.TOKEN_SIZE), 0)
         self._state |= {"folder": folder, **channel.describe_lock(lock)}
+
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(channel.socket_name(lock))
         self._listener.listen(socket.SOMAXCONN)
         self._listener.setblocking(False)
+
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._listener, selectors.EVENT_READ, self._add_if_owner)
         self._socket_files = SocketFiles(pinned, owner, self._selector)
         self._selector.register(self._starter.socket, selectors.EVENT_READ, self._starter)
+
         self._starter.match = compare(self._hello, self._options, is_needed=True).match
         self._starter.send("accepted", options=self._options)
         threading.Thread(target=self._serve, name="users", daemon=True).start()
@@ -147,7 +158,8 @@ class Attachments:
         """Ask the member to stop, only once. New processes then wait for the next member."""
         with self._lock:
             if not self._is_ending:
-                self._is_ending, self.wants_restart = True, wants_restart
+                self._is_ending = True
+                self.wants_restart = wants_restart
                 self.commands.put(handover)
 
     def finish(self, event: str, **details: Any) -> None:
@@ -172,6 +184,7 @@ class Attachments:
                 for process in sorted(processes, key=lambda process: not process.match):
                     self._receive(process)
                 self._tick()
+
             for key in ready:
                 if key.data not in processes:
                     self._accept(cast(socket.socket, key.fileobj), key.data)
@@ -190,6 +203,7 @@ class Attachments:
         if Peer.of(connection).uid in (0, self._owner):
             self._add(connection)
             return
+
         problem = f"the member in {self._options['data_dir']} belongs to user {self._owner}"
         error = NodeStartError(problem, hint="run this program as that user, or as root")
         Attachment(connection).send("refused", **channel.describe(error))
@@ -218,13 +232,16 @@ class Attachments:
                 self._end_if_private()
             if process.match and self._outranks_others(process):
                 self._prepare()  # nobody waits for it, so the container may end first
-        for message in messages or ():
+            return
+
+        for message in messages:
             if process not in self._processes:
                 return
             if process.match is None:
                 self._handle_hello(process, message)
             if process.match and "stop" in message:
-                process.stop_request, process.requested_at = message, time.monotonic()
+                process.stop_request = message
+                process.requested_at = time.monotonic()
                 self._release(process)
 
     def _release(self, process: Attachment) -> None:
@@ -236,6 +253,7 @@ class Attachments:
         others = [each for each in self._accepted if each is not process]
         has_address = bool(self._options["address"])
         awaits_worker = has_address and process.stop_request.get("reason") == channel.WORKER_EXIT
+
         if not self._outranks_others(process):
             self._detach(process)
         elif self._is_ending or ((others or has_address) and process.may_return):
@@ -273,6 +291,7 @@ class Attachments:
         """
         if self._options["address"] or self._is_ending or "facts" not in self._state:
             return
+
         self._close_socket_files()
         freeze(self._pinned)
         if not self._options["archive"] and self._owner == os.geteuid():
@@ -293,15 +312,18 @@ class Attachments:
         except (KeyError, TypeError, ValueError) as error:
             problem = NodeError(f"the running member does not understand this process: {error!r}")
             process.send("refused", **channel.describe(problem))
+
         if process.match is None:
             self._drop(process)
 
     def _admit(self, process: Attachment, hello: Message) -> None:
+        # A stop as the first message comes from `server_workers.stop_unused`.
         if "stop" in hello:
             if self._hello["is_shared"]:
                 process.match = OptionMatch.TOLERATES
                 process.send("accepted", LOG, log=os.fstat(LOG).st_size)
             return
+
         others = {each.match for each in self._accepted if not each.stop_request}
         if not self._is_ending and not (hello["is_shared"] and self._hello["is_shared"]):
             if others:
@@ -310,6 +332,7 @@ class Attachments:
         if self._is_ending:
             process.send("ending")
             return
+
         is_needed = bool(others or self._options["address"])
         result = compare(hello, self._options, is_needed=is_needed)
         if needs_restart({result.match, *others}) or self._yields_to(hello):
@@ -318,8 +341,10 @@ class Attachments:
         elif result.refusal:
             raise result.refusal
         else:
-            process.match, process.is_stale = result.match, True
+            process.match = result.match
+            process.is_stale = True
             process.is_url = hello.get("is_url", False)
+
             start = os.fstat(LOG).st_size if "facts" in self._state else 0
             level = logging.INFO if result.match is OptionMatch.TOLERATES else logging.WARNING
             details: Message = {"log": start, "archive": channel.archive_id(self._options)}
@@ -341,23 +366,28 @@ class Attachments:
         self._check_directory()
         self._trim_log()
         self._send_state()
+
         is_shared = self._hello["is_shared"]
         if self._socket_files and is_shared and not self._options["address"]:
             self._socket_files.open_on_request(self._add, self._add_client)
+
         # A process that was forked in C may keep the channel of a dead parent open.
         if not is_shared and self._starter in self._processes and os.getppid() != self._parent:
             self._drop(self._starter)
         for process in self._accepted:
             if process.stop_request and not self._is_ending:
                 self._release(process)
+
         matches = {process.match for process in self._accepted}
         if needs_restart(matches):
             self._stop_for_restart()
+
         # A process that has requested the stop enforces its own timeout; the others only wait.
         needs_timeout = is_shared and self._is_ending and self.handover_timeout is None
         if (matches and not needs_timeout) or (is_shared and "facts" not in self._state):
             self._last_used = time.monotonic()
             return
+
         unused = time.monotonic() - self._last_used
         linger = LINGER if is_shared else 0
         handover = self._options["handover_timeout"]
@@ -377,9 +407,12 @@ class Attachments:
         """Wake the attached processes if the log has grown, and keep it short."""
         size = os.fstat(LOG).st_size
         if size != self._log_size:
-            self._log_size, self._last_logged = size, time.monotonic()
+            self._log_size = size
+            self._last_logged = time.monotonic()
             self.report()
-        if size > (MAX_IDLE_LOG if time.monotonic() > self._last_logged + IDLE_TIME else MAX_LOG):
+
+        is_idle = time.monotonic() > self._last_logged + IDLE_TIME
+        if size > (MAX_IDLE_LOG if is_idle else MAX_LOG):
             os.ftruncate(LOG, 0)
 
     def _check_directory(self) -> None:

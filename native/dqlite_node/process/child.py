@@ -76,9 +76,13 @@ def set_pool_threads(for_statements: int) -> None:
 
 
 def _lock(directory: Path) -> DirectoryLock | None:
-    """Lock the directory; None if another member won the race, and the starter can attach to it."""
+    """Lock the directory.
+
+    Returns None if another member won the race, and the starter can attach to it.
+    """
     prepare_directory(directory)
     check_restore_finished(directory)
+
     deadline = time.monotonic() + channel.DETACH_TIMEOUT
     try:
         while True:
@@ -118,19 +122,27 @@ def _warn_of_exposure(settings: Settings, bound: str, *, is_open: bool) -> None:
             settings.address,
             bound,
         )
+
     with suppress(OSError):  # the file is being replaced
-        if (file := settings.secret_file) and os.stat(file).st_mode & stat.S_IROTH:
+        file = settings.secret_file
+        if file and os.stat(file).st_mode & stat.S_IROTH:
             _log.warning("other users of this machine can read %s: give it mode 0600", file)
 
 
 def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
-    """Run the member until it is told to stop; NodeError, OSError."""
+    """Run the member until it is told to stop.
+
+    Raises NodeError if it cannot start or stop, and OSError if its directory cannot be used.
+    """
     if hello["returns"]:
         check_restart(settings)
-    is_shared, wants_subfolder = hello["is_shared"], hello.get("is_url", False)
+
+    is_shared = hello["is_shared"]
+    wants_subfolder = hello.get("is_url", False)
     folder = str(claim_folder(settings, is_shared=is_shared, wants_subfolder=wants_subfolder))
     settings = replace(settings, data_dir=folder)
     os.environ[channel.OWN_DIRECTORY] = folder
+
     with run_as_owner(settings, is_shared=is_shared) as account:
         if account.keeps_root and hello["inherited"]:
             _check_inherited(settings, hello)
@@ -140,13 +152,16 @@ def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
         if is_shared:  # it can outlive its processes, which assume that the directory is idle
             settings = replace(settings, data_dir=pin(folder))
         attachments.listen(folder, Path(settings.data_dir), lock.fileno(), account.owner)
-        for warning in () if hello["returns"] else layout_warnings(settings):
-            _log.warning("%s", warning)
+
+        if not hello["returns"]:
+            for warning in layout_warnings(settings):
+                _log.warning("%s", warning)
         open_directory(settings)
         settings = choose_address(settings, account.owner, hello.get("last_address", ""))
         set_pool_threads(statement_threads(settings))
         member = HostedMember(settings, attachments, is_restart=hello["returns"])
         facts = member.start()
+
         versions = f"dqlite-python {__version__}, libdqlite {engine_version()}"
         _log.info("member %s has started: %s", facts.address, versions)
         if not hello["returns"]:
@@ -154,6 +169,7 @@ def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
         note_archive(settings)
         account.chown_files()
         attachments.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
+
         while (command := dequeue(attachments.commands, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
             if command == RELOAD:
                 member.reload_tls()
@@ -161,6 +177,7 @@ def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
                 member.prepare_for_kill()
                 attachments.prepared += 1
             account.chown_files()  # in case it is killed
+
         attachments.end(command)  # if a signal has requested the stop
         member.stop(command, attachments.handover_timeout, restarts=attachments.wants_restart)
     attachments.finish("stopped", wants_restart=attachments.wants_restart)
@@ -172,6 +189,7 @@ def main(descriptor: int) -> int:
     logging.basicConfig(format="<%(levelno)s>%(message)s", level=logging.INFO)
     # Retries of the member's own connections would look like those of the application.
     get_logger("dqlite_dbapi.connection").setLevel(logging.WARNING)
+
     starter = socket.socket(fileno=descriptor)
     starter.set_inheritable(False)
     starter.setblocking(True)
@@ -182,6 +200,7 @@ def main(descriptor: int) -> int:
     hello = messages[0]
     if hello.get("debug"):
         _log.setLevel(logging.DEBUG)
+
     try:
         options = read_options(with_inherited(hello["options"], hello["inherited"]))
     except NodeError as error:
@@ -190,17 +209,20 @@ def main(descriptor: int) -> int:
     settings = replace(Settings.from_json(options), fresh_id=options["fresh_id"] or generate_id())
     for name in SECRET_VARIABLES:  # the options count, and SQL functions need no secret
         os.environ.pop(name, None)
+
     attachments = Attachments(starter, hello, options)
     # SIGTERM gives away leadership and role before the stop, as a service manager wants it.
     signal.signal(signal.SIGTERM, lambda *_: attachments.commands.put(ALL))
     signal.signal(signal.SIGHUP, lambda *_: attachments.commands.put(RELOAD))
+
     try:
         _host(attachments, settings, hello)
     except NodeError as error:
         attachments.finish("failed", **channel.describe(error))
         return 1
     except OSError as error:
-        problem, hint = disk_problem(settings, error), unreadable_hint(settings.data_dir)
+        problem = disk_problem(settings, error)
+        hint = unreadable_hint(settings.data_dir)
         failure = NodeStartError(problem, address=settings.address or None, hint=hint)
         attachments.finish("failed", **channel.describe(failure))
         return 1

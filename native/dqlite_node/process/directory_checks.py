@@ -62,6 +62,7 @@ def open_directory(settings: Settings) -> None:
     open_for_changes(directory)
     if settings.address and not settings.is_secured:  # a private member serves only the owner
         check_not_secured(directory, settings.address)
+
     finish_quarantine(directory)
     if not settings.auto_recovery:
         check_damage(directory)
@@ -80,15 +81,19 @@ def check_directory(directory: Path) -> None:
     outdated = check_not_mixed(folder)
     if is_quarantining(folder) or is_unfinished(folder) or (folder / BOOTSTRAP_FILE).exists():
         return  # the start replaces the data
+
     check_damage(folder)
     check_has_identity(folder)
     _check_metadata(folder)
+
     base = Base(folder)
-    record, (snapshot, _) = base.checkpoint, newest_snapshot(folder) or (0, None)
+    record = base.checkpoint
+    snapshot, _ = newest_snapshot(folder) or (0, None)
     if max(record.begun, snapshot) <= record.index:  # otherwise the start writes pages again
         damage = next(compare_at_start(base), None)
         if damage and base.checkpoint == record:  # a running member updates it before any page
             raise NodeStartError(str(damage), hint=damage.hint)
+
     _check_log(folder, max(base.checkpoint.index, snapshot), outdated)
 
 

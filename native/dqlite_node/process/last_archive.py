@@ -54,7 +54,7 @@ def note_archive(settings: Settings) -> None:
 
 
 def _read(path: Path) -> str:
-    """Return the record; "" if there is none."""
+    """Return the record, or "" if there is none."""
     try:
         with path.open("rb") as file:
             return os.fsdecode(file.read(_MAX_RECORD))

@@ -13,15 +13,17 @@ from typing import NamedTuple
 from dqlite_node.errors import NodeError
 from dqlite_node.settings import MIN_CACHE, Settings
 
-KIB, MIB = 2**10, 2**20
+KIB = 2**10
+MIB = 2**20
 #: Gives `cache_size` to each member that is started without that option.
 CACHE_VARIABLE = "DQLITE_CACHE_SIZE"
 MAX_OVERHEAD = 150 * 10**6  #: bytes that a member needs at most for all but its cache
 MAX_DEFAULT_CACHE = 2**30
 DISK_THREADS = 4  #: threads of the pool that never run a statement
 STACK = 8 * MIB  #: of each thread of the pool; the limits of a process count it, used or not
-#: Shares of the memory: for the cache by default, one statement, and the cache with all statements.
-CACHE_SHARE, STATEMENT_SHARE, DATA_SHARE = 0.125, 0.25, 0.8
+CACHE_SHARE = 0.125  #: share of the memory for the cache, by default
+STATEMENT_SHARE = 0.25  #: for one statement
+DATA_SHARE = 0.8  #: for the cache with all statements
 STACK_SHARE = 0.2  #: share of the process's limit, by default
 
 
@@ -34,7 +36,7 @@ class Budget(NamedTuple):
 
 
 def divide(total: int, cache_size: int | None, statement_memory: int | None) -> Budget:
-    """Divide `total` bytes as the options say; NodeError if the cache cannot fit."""
+    """Divide `total` bytes as the options say. Raises NodeError if the cache cannot fit."""
     default = max(min(int(total * CACHE_SHARE), MAX_DEFAULT_CACHE) // MIB * MIB, MIN_CACHE)
     limit = max(total - MAX_OVERHEAD, default)
     size = cache_size or _cache_of_environment() or default
@@ -46,6 +48,7 @@ def divide(total: int, cache_size: int | None, statement_memory: int | None) -> 
             f" {default // MIB:,} MiB; or raise the member's limit (MemoryMax,"
             " ulimit -d, ulimit -v)",
         )
+
     for_data = min(int(total * DATA_SHARE), total - MAX_OVERHEAD)
     statements = max(for_data - size, int(total * CACHE_SHARE))
     return Budget(size, statement_memory or int(total * STATEMENT_SHARE), statements)
@@ -89,6 +92,7 @@ def measure() -> Iterator[tuple[int, int]]:
     except FileNotFoundError:  # hidden, as by systemd's ProcSubset: what is free is not known
         total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         yield total, total
+
     with suppress(FileNotFoundError):  # a kernel without control groups
         yield from _group_memory(Path("/proc/self/cgroup").read_text(), Path("/sys/fs/cgroup"))
 
@@ -108,8 +112,9 @@ def _group_memory(groups: str, root: Path) -> Iterator[tuple[int, int]]:
     The system's caches of files and their names count as free: they grow to any limit, and are
     reclaimed when needed.
     """
-    for _, controllers, own in (line.split(":", 2) for line in groups.splitlines()):
-        if not controllers:
+    for line in groups.splitlines():
+        _, controllers, own = line.split(":", 2)
+        if not controllers:  # version 2
             path = Path(own.lstrip("/"))
             for group in (path, *path.parents):  # such as a service, and its slice
                 yield from _cgroup_v2(root / group)

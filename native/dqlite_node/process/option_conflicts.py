@@ -50,13 +50,15 @@ class MatchResult(NamedTuple):
 
 
 def read_options(sent: Options, release: str = __version__) -> Options:
-    """Validate a process's options, and add the defaults; NodeError.
+    """Validate a process's options, and add the defaults.
 
     If the process runs another `release`, options that this one does not know are dropped.
+    Raises NodeError if an option is unknown or invalid.
     """
     known = {each.name for each in fields(Settings)}
     if release == __version__ and (unknown := sent.keys() - known):
         raise NodeError(f"a member has no option {', '.join(sorted(unknown))}")
+
     values = {name: value for name, value in sent.items() if name in known}
     try:
         settings = Settings.from_json(values)
@@ -88,19 +90,22 @@ def _explicit(sent: Options, options: Options) -> Collection[str]:
 
 
 def compare(hello: Message, running: Options, *, is_needed: bool) -> MatchResult:
-    """Compare a process's first message with the `running` options; NodeError for a bad option.
+    """Compare a process's first message with the `running` options.
 
     is_needed: the member must keep the omitted options, for other processes or for its address.
+    Raises NodeError for a bad option.
     """
     asked = read_options(hello["options"], hello["release"])
     wanted = with_inherited(hello["options"], running, hello["release"]) if is_needed else asked
     names = _differences(wanted, running)
     if asked["bootstrap"] and not running["bootstrap"]:  # the member may wait for its cluster
         names.append("bootstrap")
+
     conflicts = [_describe(name, wanted, running) for name in names]
     if hello["release"] != __version__:
         conflicts.append(f"release {__version__}, not {hello['release']}")
     problem = f"the member in {running['data_dir']} runs with {'; '.join(conflicts)}"
+
     match = OptionMatch.DIFFERS if _differences(asked, wanted) else OptionMatch.OBJECTS
     if any(name in _STRICT for name in names):
         hint = "give all processes the same options, or stop those that use it first"
@@ -108,6 +113,7 @@ def compare(hello: Message, running: Options, *, is_needed: bool) -> MatchResult
     if conflicts:
         later = "it is replaced once the processes that asked for these settings have exited"
         return MatchResult(match, f"{problem}; {later}")
+
     if omitted := ", ".join(_differences(asked, running)):
         return MatchResult(
             OptionMatch.TOLERATES,
@@ -133,9 +139,12 @@ def _differences(one: Options, other: Options) -> list[str]:
 def _describe(name: str, wanted: Options, running: Options) -> str:
     if name in ("tls", "secret"):  # their values are not for the log
         return f"other settings for {name}"
-    theirs, ours = running[name], wanted[name]
+    theirs = running[name]
+    ours = wanted[name]
     if name == "roles" and theirs and ours:
-        theirs, ours = (dict(a.items() - b.items()) for a, b in ((theirs, ours), (ours, theirs)))
+        only_theirs = dict(theirs.items() - ours.items())
+        ours = dict(ours.items() - theirs.items())
+        theirs = only_theirs
     elif name == "address":
         theirs = theirs or None
     return without_credentials(f"{name}={theirs!r}, not {ours!r}")

@@ -47,6 +47,7 @@ def run_as_owner(settings: Settings, *, is_shared: bool) -> Iterator[Account]:
         account.chown_files()
         with suppress(PermissionError):  # a container without that capability
             _drop_privileges(status.st_uid, status.st_gid, _needed_paths(settings))
+
     try:
         yield account
     finally:
@@ -64,10 +65,15 @@ def _owner(directory: Path) -> os.stat_result | None:
 
 def _needed_paths(settings: Settings) -> list[tuple[str, int]]:
     """Return the files and folders that the member uses, with the modes of `os.access`."""
-    tls, archive = settings.tls, os.fspath(settings.archive or "")
+    tls = settings.tls
+    archive = os.fspath(settings.archive or "")
     read = [sys.executable, os.__file__, __file__, settings.archive_key, settings.secret_file]
     read += settings.extensions
-    read += [*((tls.ca, tls.cert, tls.key) if tls else ()), *(settings.functions and sys.path)]
+    if tls:
+        read += [tls.ca, tls.cert, tls.key]
+    if settings.functions:
+        read += sys.path
+
     written = [settings.data_dir, archive if os.path.exists(archive) else os.path.dirname(archive)]
     wanted = [*((each, os.R_OK) for each in read), *((each, os.W_OK) for each in written)]
     return [(os.fspath(path), mode) for path, mode in wanted if path and os.path.exists(path)]
@@ -75,12 +81,16 @@ def _needed_paths(settings: Settings) -> list[tuple[str, int]]:
 
 def _drop_privileges(uid: int, gid: int, needed: list[tuple[str, int]]) -> None:
     """Switch to this account permanently, if it has access to all `needed` paths."""
-    own_groups, own_gid = os.getgroups(), os.getgid()
+    own_groups = os.getgroups()
+    own_gid = os.getgid()
     try:
         entry = pwd.getpwuid(uid)
-        gid, groups = entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+        gid = entry.pw_gid
+        groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
     except KeyError:  # a number without a name, as in containers
         groups = [gid]
+
+    # Keep root as the saved id, so that the switch can be undone after the test.
     os.setgroups(groups)
     os.setresgid(gid, gid, own_gid)
     os.setresuid(uid, uid, 0)

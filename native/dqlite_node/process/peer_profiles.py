@@ -52,9 +52,9 @@ class PeerProfiles:
         stopping: threading.Event,
         accounts: Accounts | None = None,
     ) -> None:
-        """NodeStartError if a file in the directory is damaged. `stopping` ends the thread.
+        """Load the stored state. Raises NodeStartError if a file in the directory is damaged.
 
-        `accounts`: who may log in, if the member has a secret.
+        `stopping` ends the thread. `accounts`: who may log in, if the member has a secret.
         """
         self.fencing = Fencing(settings, members, member_id)
         self._settings = settings
@@ -69,20 +69,26 @@ class PeerProfiles:
             log_prefix=f"member {settings.address} cannot ask its peers",
             stopping=stopping,
         )
+
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
-        self._is_replacing = self._is_bootstrapping = False
-        self._is_unchecked = self._refuses_clients = False
+        self._is_replacing = False
+        self._is_bootstrapping = False
+        self._is_unchecked = False
+        self._refuses_clients = False
         self._status = CopyStatus()
         self.conflict = ""  #: which listed addresses serve another cluster, and what to do
         self._logged: dict[str, str] = {}
-        self._trouble = self._warning = ""
+        self._trouble = ""
+        self._warning = ""
         self._publish_lock = threading.Lock()  # or an older profile could replace a newer one
+
         self._support = ChunkSupport(Path(settings.data_dir))
         self._support.observe(member_id, is_supported=True)
         self._synced: dict[int, bool] = {}  # the chunk support that libdqlite knows
         self._sync_lock = threading.Lock()
         self._unknown: set[str] = set()  # addresses of members whose support is unknown
+
         self._history = (0, -math.inf)  # its bytes, and the free bytes when it was measured
         self._history_state: tuple[int, int] | None = None
 
@@ -146,6 +152,7 @@ class PeerProfiles:
         """Publish the status of this member's copy, for peers that copy or compare it."""
         state = status, is_unchecked, refuses_clients
         if state != (self._status, self._is_unchecked, self._refuses_clients):
+            # One statement, since another thread may be building a profile from them.
             self._status, self._is_unchecked, self._refuses_clients = state
             if self._shared:
                 self.publish()
@@ -169,13 +176,17 @@ class PeerProfiles:
         """Call this several times a second, with the disk's free space."""
         if not self._shared:  # libdqlite has not run
             return
+
         # The history counts as free space, since it is deleted as the disk fills.
         libdqlite.set_free_space(space.free, space.limit - self._history_size(space.free))
-        before, self._last_access = self._last_access, (self._access(), tls_method())
+
+        before = self._last_access
+        self._last_access = self._access(), tls_method()
         if self._sync_support() or self._last_access != before:
             self.publish()
         with suppress(OSError):  # a full disk: the next call tries again
             self._support.store(self._members.ids)
+
         unknown = {each.address for each in self._members.members if each.id not in self._synced}
         unknown.add(libdqlite.unknown_peer())
         if unknown - self._unknown - {""}:
@@ -192,7 +203,8 @@ class PeerProfiles:
                 state = libdqlite.commit_index(), folder.stat().st_mtime_ns
             if state != self._history_state:
                 size = folder_size(folder)
-                self._history, self._history_state = (size, free), state
+                self._history = (size, free)
+                self._history_state = state
         return size
 
     def _sync_support(self) -> bool:
@@ -200,7 +212,8 @@ class PeerProfiles:
         with self._sync_lock:
             for member, is_supported in libdqlite.chunk_support().items() - self._synced.items():
                 self._support.observe(member, is_supported=is_supported)
-            known, before = self._support.known, self._synced
+            known = self._support.known
+            before = self._synced
             for member, is_supported in known.items() - before.items():
                 libdqlite.set_chunk_support(member, is_supported)
             self._synced = known
@@ -236,6 +249,7 @@ class PeerProfiles:
         """Record whether the peer supports chunked transactions, and what it knows of others."""
         if not self._shared or self._members.is_other_cluster(peer.members):
             return
+
         if not peer.parts:
             for each in self._members.members:
                 if each.address == address:
@@ -256,10 +270,12 @@ class PeerProfiles:
         answers = self.poll(libdqlite.unknown_peer())  # which the list of members may not have yet
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         self.publish()  # with the origin, if a peer has reported it
+
         is_foreign = self._members.is_other_cluster
         self._foreign = {address for address, each in peers.items() if is_foreign(each.members)}
         conflicts = [a for a, each in peers.items() if self._members.is_conflict(a, each)]
         self.conflict = _conflict(self._settings, conflicts) if conflicts else ""
+
         settings = {a: each.settings for a, each in peers.items() if self._members.has(each.id, a)}
         warnings = differences({self._settings.address: self._shared, **settings})
         for name, warning in warnings.items():

@@ -24,17 +24,21 @@ def shortage() -> str:
     except OSError as error:
         if error.errno != errno.EMFILE:
             raise
-        is_short, sizes = True, []
+        is_short = True
+        sizes = []
+
     if is_short:
         return (
             f"nearly all of its {limit} file descriptors are in use: raise the limit (LimitNOFILE)"
         )
+
     clients, max_clients = libdqlite.clients()
     if clients > max_clients * (1 - RESERVE):
         return (
             f"clients have nearly all connections that its {limit} file descriptors allow: close"
             " unused ones, or raise the limit (LimitNOFILE)"
         )
+
     for total, free in sizes:
         if free < total * RESERVE:
             return f"nearly all of the {total // MIB} MiB of memory are in use"

@@ -35,12 +35,14 @@ class RoleThread:
         self._members = members
         self._is_serving = is_serving
         self._report = report
+
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
         self._manager: RoleManager | None = None
         self._tiebreaker: Tiebreaker | None = None
         self._client: Client | None = None
         self._position: tuple[int, int] | None = None  # as the leader, before the last tick
         self._member_id = 0
+
         self._task = PeriodicTask(
             "roles",
             self._step,
@@ -68,10 +70,12 @@ class RoleThread:
         return self._pause()
 
     def _tick(self, member_id: int) -> None:
-        settings, roles = self._settings, self._settings.roles
+        settings = self._settings
+        roles = self._settings.roles
         assert roles is not None  # noqa: S101 - `start` has checked
         if self._manager is None:
-            known, targets = self._members.members, Targets(roles.voters, roles.standbys)
+            known = self._members.members
+            targets = Targets(roles.voters, roles.standbys)
             self._manager = RoleManager(member_id, settings.address, known, targets, roles.interval)
             if settings.tiebreaker:
                 self._tiebreaker = Tiebreaker(member_id, settings.address, roles.interval)
@@ -85,19 +89,23 @@ class RoleThread:
             if self._client.closed:  # by `stop`
                 return
 
-        manager, position = self._manager, libdqlite.leader_position()
+        manager = self._manager
+        position = libdqlite.leader_position()
         if position and position == self._position and manager.is_idle:
             return
+
         self._client = self._members.listed_client(CALL_TIMEOUT)
         manager.tick(self._client)
         self._position = position
+
         state = (manager.members, manager.is_settled)
         if state != self._reported:
             self._reported = state
             self._report(*state)
 
     def _pause(self) -> float:
-        manager, roles = self._manager, self._settings.roles
+        manager = self._manager
+        roles = self._settings.roles
         if manager is None or roles is None or not manager.is_settled:
             return TICK
         # A tiebreaker has to notice soon that it was elected.

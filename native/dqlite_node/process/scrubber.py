@@ -19,8 +19,9 @@ from dqlite_node.periodic import PeriodicTask
 
 TICK = 0.25  #: seconds for each range of pages, which makes 4 MB a second
 MIN_PAGES = RANGE_PAGES // 8  #: pages that a database counts for, however small it is
-#: The pause after a round is this multiple of its duration, within these bounds in seconds.
-PAUSE_FACTOR, MIN_PAUSE, MAX_PAUSE = 20, 30.0, 86_400.0
+PAUSE_FACTOR = 20  #: the pause after a round is this multiple of its duration
+MIN_PAUSE = 30.0  #: seconds
+MAX_PAUSE = 86_400.0  #: seconds
 FIRST_PAUSE = 5.0  #: seconds; a member that has just started has more urgent work
 
 _log = get_logger("dqlite_node")
@@ -45,10 +46,14 @@ class Scrubber:
         self._base = Base(checkpointer.directory)
         self._repairer = repairer
         self._is_running = is_running
+
         self._round: Iterator[tuple[StoredDatabase, int, int]] | None = None
         self._started = 0.0  # monotonic, like `_next_round`
         self._next_round = time.monotonic() + FIRST_PAUSE
-        self._requested = self._answered = 0  # sequence numbers of requested rounds
+        # Sequence numbers of requested rounds.
+        self._requested = 0
+        self._answered = 0
+
         self._task = PeriodicTask(
             "scrubber",
             self._step,
@@ -65,14 +70,20 @@ class Scrubber:
     def _step(self) -> float:
         if not self._is_running():
             return TICK
+
         requested = libdqlite.requested_scrubs()
+        # A new request starts the round again, unless that round serves an earlier request.
         if self._answered == self._requested < requested:
-            self._requested, self._round, self._next_round = requested, None, 0.0
+            self._requested = requested
+            self._round = None
+            self._next_round = 0.0
+
         try:
             self.tick(time.monotonic())
         except OSError:
             self._requested = self._answered  # the round has left pages out, so it begins again
             raise
+
         if self._round is None:
             self._answered = self._requested
         libdqlite.note_scrub(self._answered, is_damaged=bool(self._repairer.trouble))
@@ -85,11 +96,15 @@ class Scrubber:
             for name in self._base.checkpoint.databases[number : number + 1]:
                 if self._confirm(name, [page]):
                     self._next_round = now  # damage seldom comes alone
+
         if self._round is None and now >= self._next_round:
-            self._round, self._started = self._page_ranges(), now
+            self._round = self._page_ranges()
+            self._started = now
         if self._round is not None and not self._compare_next(self._round):
             pause = min(max(MIN_PAUSE, PAUSE_FACTOR * (now - self._started)), MAX_PAUSE)
-            self._round, self._next_round = None, now + pause
+            self._round = None
+            self._next_round = now + pause
+
         if self._repairer.trouble:
             with self._lock:
                 self._repair()

@@ -50,10 +50,12 @@ class Server:
         with self.lock:
             if self._stopping.is_set():
                 raise NodeStartError("the member is being stopped")
+
             if self._engine is not None and self._engine.is_stub is not as_stub:
                 self.close()
             if self._engine is None:
                 self._engine = self._prepare(as_stub)
+
             if not self._engine.is_running:
                 try:
                     with self._checkpointer.lock:

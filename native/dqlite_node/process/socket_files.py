@@ -24,7 +24,9 @@ class SocketFiles:
 
     def __init__(self, folder: Path, owner: int, selector: selectors.BaseSelector) -> None:
         """Remove the files of a member that was killed. `owner`: the user id for the new ones."""
-        self._folder, self._owner, self._selector = folder, owner, selector
+        self._folder = folder
+        self._owner = owner
+        self._selector = selector
         self._listeners = ExitStack()
         self._clients: list[NativeConnection] = []
         self._is_closed = False
@@ -42,7 +44,10 @@ class SocketFiles:
                 self._listen(CHANNEL_SOCKET, on_attach)
 
     def forward(self, client: socket.socket, address: str) -> None:
-        """Forward a client to libdqlite, which listens at the abstract `address`; OSError."""
+        """Forward a client to libdqlite, which listens at the abstract `address`.
+
+        Raises OSError if libdqlite cannot be reached there.
+        """
         self._clients = [each for each in self._clients if not each.has_ended()]
         admitted = Admitted(rights=UNRESTRICTED.all_rights)
         self._clients.append(NativeConnection(client, None, b"", admitted))
@@ -59,6 +64,7 @@ class SocketFiles:
         listener.bind(str(self._folder / name))
         if self._owner != os.geteuid():
             os.lchown(self._folder / name, self._owner, -1)
+
         listener.listen(socket.SOMAXCONN)
         listener.setblocking(False)
         self._selector.register(listener, selectors.EVENT_READ, on_connection)

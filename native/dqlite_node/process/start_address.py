@@ -26,7 +26,8 @@ def choose_address(settings: Settings, owner: int, last_address: str) -> Setting
     """Return the settings with an address; a cluster's only member is moved to that address.
 
     `owner`: the user id that may connect to a private member. `last_address`: the one at which the
-    starter last used this same directory, perhaps through another container. Raises NodeError.
+    starter last used this same directory, perhaps through another container. Raises NodeStartError
+    if a member with peers would become private, or if the new address cannot be bound.
     """
     directory = Path(settings.data_dir)
     identity = read_identity(directory)
@@ -40,15 +41,18 @@ def choose_address(settings: Settings, owner: int, last_address: str) -> Setting
             " use a copy without its cluster, run `dqlite-py restore DIRECTORY NEW --at now"
             " --private`",
         )
+
     if is_private:
         address = _private_address(directory, owner, identity, last_address)
         kept_log = settings.kept_log or PRIVATE_LOG
         settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
+
     if identity is None or (identity.address == settings.address and not is_moving(directory)):
         return settings
     wants_other_id = settings.node_id not in (None, identity.id, 1)
     if (settings.roles is None and not was_private) or wants_other_id:
         return settings  # a `Node` keeps its address, and `choose_identity` says so
+
     if not has_data(directory) and was_private:  # its first start was killed
         write_identity(directory, replace(identity, address=settings.address))
     elif _may_move(directory, identity):
@@ -84,14 +88,18 @@ def _move(settings: Settings, identity: Identity) -> None:
             address=settings.address,
             hint=error.hint,
         ) from error
+
     # A new id, since ids tell clusters apart: the directory may be a copy. One that turns private
     # keeps it, since only an archive would see it, and a `node_id` may ask for it again.
-    old_address, address = identity.address, settings.address
+    old_address = identity.address
+    address = settings.address
     turns_private = address.startswith(PRIVATE) and not old_address.startswith(PRIVATE)
     is_kept = settings.node_id == identity.id or (turns_private and not settings.archive)
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
+
     clear_flag(Path(settings.data_dir, FIRST_VOTERS_FILE))  # it waited under its old address
     move(settings, replace(new, address=address))
+
     if turns_private:
         _log.warning(
             "the only member of its cluster was at %s, and is now private: until it is started with"

@@ -94,20 +94,27 @@ def inspect_start(
     if is_new and settings.node_id not in (None, identity.id):
         text = "node_id=%d is replaced by the random id %d, so that clusters can be distinguished"
         _log.warning("member %s: %s", settings.address, text % (settings.node_id, identity.id))
+
     state = load(identity, is_new)
     if state.peers.fencing.is_pending:
         state.repairer.examine(is_alone=True)
         return state._replace(stage=Stage.PENDING)
+
     reason = "" if is_new or state.peers.fencing.is_replaced else _poll_peers(state)
     if state.peers.fencing.is_replaced:
         return state._replace(stage=Stage.REPLACED)
-    if reason := reason or _damage_without_source(state):
+
+    reason = reason or _damage_without_source(state)
+    if reason:
         folder = quarantine(Path(settings.data_dir))  # the others have more than this directory
         text = "member %s joins as a new member: %s; its old data is now in %s"
         _log.warning(text, settings.address, reason, folder)
         identity, is_new = choose_identity(settings)
         state = load(identity, is_new)
-    stage, leader, is_spare = state.stage, state.catch_up.leader, identity.role == Role.SPARE
+
+    stage = state.stage
+    leader = state.catch_up.leader
+    is_spare = identity.role == Role.SPARE
     if state.repairer.damage or state.resync.pending:
         stage = Stage.DAMAGED
     elif not is_new and leader and not is_spare and lacks_log(settings, members, leader):

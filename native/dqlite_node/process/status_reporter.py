@@ -17,14 +17,20 @@ class StatusReporter:
     """Holds `phase` (SERVING, JOINING, NO_SPACE or REPLACED) and `trouble` (all known problems)."""
 
     def __init__(self, address: str, peers: PeerProfiles, report: Callable[..., None]) -> None:
-        self.phase, self.trouble = SERVING, ""  # assigning them reports nothing until `update`
-        self._address, self._peers, self._report = address, peers, report
+        # Assigning these two reports nothing until `update`.
+        self.phase = SERVING
+        self.trouble = ""
+        self._address = address
+        self._peers = peers
+        self._report = report
         self._reported = ("", "", False)
         self._logged: set[str] = set()
 
     def start_without_space(self, problem: str) -> None:
         """Log that the disk is too full for the member to start."""
-        self.phase, self.trouble, self._logged = NO_SPACE, problem, {problem}
+        self.phase = NO_SPACE
+        self.trouble = problem
+        self._logged = {problem}
         _log.error("member %s is waiting: %s", self._address, problem)
 
     def update(
@@ -33,13 +39,18 @@ class StatusReporter:
         """Report the status if it has changed. New problems are warnings, unless in `routine`."""
         problems = [*filter(None, dict.fromkeys(problems))]
         trouble = with_real_path(SEPARATOR.join(problems))
-        if (status := (phase, trouble, caught_up)) == self._reported:
+        status = (phase, trouble, caught_up)
+        if status == self._reported:
             return
-        self.phase, self.trouble, self._reported = phase, trouble, status
+
+        self.phase = phase
+        self.trouble = trouble
+        self._reported = status
         for problem in problems:
             if problem not in self._logged:
                 level = logging.INFO if problem in routine else logging.WARNING
                 _log.log(level, "member %s, %s: %s", self._address, phase, problem)
         self._logged = set(problems)
+
         self._peers.set_trouble(trouble)  # first: the parent may ask for the status at once
         self._report(phase=phase, trouble=trouble, has_caught_up=caught_up, conflict=conflict)

@@ -34,20 +34,29 @@ class StubFiles:
         return json.dumps([each for each in sizes.items() if BASE_AND_LOG.fullmatch(each[0])])
 
     def chunk(self, name: str, offset: int) -> bytes | None:
-        """Return a chunk of a file, like `dqlite_part()`; OperationalError for a damaged page."""
+        """Return a chunk of a file, like `dqlite_part()`.
+
+        Raises OperationalError if the page at `offset` is damaged, or the member's copy is
+        withheld.
+        """
         if BASE_AND_LOG.fullmatch(name) and read_copy_status(self._directory).is_withheld:
             raise OperationalError("this member's copy differs from those of the others")
+
         name = name.removeprefix(REPAIR)
-        path, size = self._directory / name, _CHUNK_SIZE
+        path = self._directory / name
+        size = _CHUNK_SIZE
         if not BASE_AND_LOG.fullmatch(name) or offset >= _MAX_FILE_SIZE or not path.exists():
             return None
+
         is_database = _DATABASE.fullmatch(name)
         damage = StoredDatabase(path, name).compare(offset // PAGE + 1) if is_database else None
         if damage and damage.pages:
+            # Serve the intact pages before the first damaged one.
             size = min(size, (damage.pages[0] - 1) * PAGE - offset)
             if size <= 0:
                 text = f"page {damage.pages[0]} is damaged in {path}"
                 raise OperationalError(text, code=DAMAGED_PAGE)
+
         with path.open("rb") as file:
             file.seek(offset)
             return file.read(size)

@@ -35,7 +35,10 @@ from dqlite_node.process.stub_file_server import StubFiles
 
 IDLE_TIMEOUT = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
-_TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
+# The codes of the types.
+_TEXT = 3
+_BLOB = 4
+_NULL = 5
 _FAILED = 1  # SQLITE_ERROR
 _WAITING = "this member is waiting for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
@@ -58,6 +61,7 @@ def _serve(server: _Server, peer: socket.socket | BlockingConnection, rights: Ri
     with closing(peer), suppress(OSError, Error):
         peer.settimeout(IDLE_TIMEOUT)
         while data := peer.recv(CHUNK):
+            # A connection begins with one word, the version of the protocol.
             requests.feed(data[WORD:] if is_new else data)
             is_new = False
             while (request := requests.next_frame()) is not None:
@@ -69,17 +73,24 @@ def _serve(server: _Server, peer: socket.socket | BlockingConnection, rights: Ri
 def _one_value(value: str | bytes | None) -> bytes:
     """Return a result with one column and one row."""
     if isinstance(value, str):
-        code, encoded = _TEXT, encode_text(value)
+        code = _TEXT
+        encoded = encode_text(value)
+    elif value is None:
+        code = _NULL
+        encoded = bytes(WORD)
     else:
-        code, encoded = (_NULL, bytes(WORD)) if value is None else (_BLOB, encode_blob(value))
+        code = _BLOB
+        encoded = encode_blob(value)
+
     count, kind, end = (struct.pack("<Q", each) for each in (1, code, ROWS_DONE))
     return frame(Response.ROWS, count + encode_text("") + kind + encoded + end)
 
 
 def _read_files(files: StubFiles, body: bytes) -> bytes | None:
-    """Return the response to a READ that asks for files; None for another one."""
+    """Return the response to a READ that asks for files, or None for another one."""
     _, offset = decode_text(body, 2 * WORD)  # the database
     sql, offset = decode_text(body, offset)
+
     try:
         if sql == FILES:
             return _one_value(files.listing())
@@ -115,6 +126,7 @@ class _Server(ThreadingMixIn, TCPServer):
             Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, weight)),
         }
         self._answers = {int(request): frame(*answer) for request, answer in fixed.items()}
+
         if isinstance(address, str):
             self.address_family = socket.AF_UNIX
         elif ":" in address[0]:
@@ -146,9 +158,11 @@ class _Server(ThreadingMixIn, TCPServer):
             return failure(NOT_LEADER, _WAITING)
         if request.kind in self._answers:
             return self._answers[request.kind]
+
         profile = self._profile() if Right.ALL_DATABASES in rights else redacted(self._profile())
         if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
             return _one_value(profile.to_json())
+
         files = self._files if request.kind == Request.READ and Right.BACKUP in rights else None
         if files and (response := _read_files(files, bytes(request.body))):
             return response
@@ -174,18 +188,28 @@ class StubServer:
         self.bind_address = ""
 
     def bind(self, address: str) -> None:
-        """Reserve a numeric address, or an abstract one (`@`: with a free name); NodeError."""
+        """Reserve a numeric address, or an abstract one (`@`: with a free name).
+
+        Raises NodeError if the address cannot be bound.
+        """
+        target: tuple[str, int] | str
+        if address == "@":
+            target = ""  # the kernel chooses a name
+        elif address.startswith("@"):
+            target = f"\0{address[1:]}"
+        else:
+            target = split_address(address)
+
         try:
-            is_abstract = address.startswith("@")
-            target = address[1:] and f"\0{address[1:]}" if is_abstract else split_address(address)
             self._server = _Server(target, *self._arguments)
         except OSError as error:
             raise bind_error(address, error) from error
+
         name = self._server.socket.getsockname()
         self.bind_address = f"@{name[1:].decode()}" if address == "@" else address
 
     def start(self) -> None:
-        """Listen, and answer in threads; NodeError if another process listens there."""
+        """Listen, and answer in threads. Raises NodeError if another process listens there."""
         assert self._server is not None  # noqa: S101 - `bind` came first
         try:
             self._server.server_activate()
