@@ -53,13 +53,18 @@ def bind_error(numeric: str, error: OSError) -> NodeError:
 
 
 def bound_socket(numeric: str) -> socket.socket:
-    """Return a socket that is bound to a numeric address, and does not listen yet; NodeError."""
+    """Return a socket that is bound to a numeric address, and does not listen yet.
+
+    Raises NodeError if the address cannot be bound.
+    """
     target: str | tuple[str, int]
     if numeric.startswith("@"):
-        family, target = socket.AF_UNIX, f"\0{numeric[1:]}"
+        family = socket.AF_UNIX
+        target = f"\0{numeric[1:]}"
     else:
         family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
         target = split_address(numeric)
+
     with ExitStack() as on_error:
         try:
             bound = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
@@ -72,7 +77,7 @@ def bound_socket(numeric: str) -> socket.socket:
 
 
 def bind_problem(numeric: str) -> NodeError | None:
-    """Return why a numeric address cannot be bound, by trying it; None if it can."""
+    """Return why a numeric address cannot be bound, by trying it, or None if it can."""
     try:
         bound_socket(numeric).close()
     except NodeError as error:
@@ -81,7 +86,10 @@ def bind_problem(numeric: str) -> NodeError | None:
 
 
 def check_advertised(address: str) -> str:
-    """Return the address if peers can connect to it; NodeError for one like `0.0.0.0:9001`."""
+    """Return the address if peers can connect to it.
+
+    Raises NodeError for one like `0.0.0.0:9001`.
+    """
     host, _ = split_address(check_address(address))
     if host in ANY_HOSTS:
         raise NodeError(
@@ -118,16 +126,18 @@ def served(addresses: Sequence[str], timeout: float) -> list[str]:
 def numeric_address(address: str) -> str:
     """Resolve the host, IPv4 first, because libdqlite binds numeric addresses only.
 
-    Abstract Unix sockets (`@name`) stay as they are. NodeError if the name does not resolve.
+    Abstract Unix sockets (`@name`) stay as they are. Raises NodeError if the name does not resolve.
     """
     if address.startswith("@"):
         return address
+
     host, port = split_address(check_address(address))
     try:
         targets = dns_cache.resolve(address)
     except Error as error:
         reason = error.message.removeprefix("cannot connect: ")
         raise NodeError(f"cannot resolve {host!r}: {reason}", address=address) from error
+
     family, (number, *_) = min(targets, key=lambda target: target.family != socket.AF_INET)
     return f"[{number}]:{port}" if family == socket.AF_INET6 else f"{number}:{port}"
 
@@ -156,13 +166,14 @@ class Dialer:
             return dict(self._failures)
 
     def __call__(self, address: str) -> int | None:
-        """Return a connected descriptor, which the caller then owns; None after any error."""
+        """Return a connected descriptor, which the caller then owns, or None after any error."""
         try:
             self._check(address)
             descriptor = self._connect(address)
         except BaseException as error:
             self._note_failure(address, error)
             return None
+
         with self._lock:
             old_failure = self._failures.pop(address, None)
         if old_failure is not None:

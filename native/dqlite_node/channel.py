@@ -31,16 +31,29 @@ from dqlite_node import errors
 OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
 TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
 DETACH_TIMEOUT = 5.0  #: seconds to wait for processes to detach from the old member
-SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
-#: What a member hands over before it stops: leadership and role, leadership only, nothing.
-ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
-#: Reasons to leave without `close`: a program or a worker exits, or Python has freed an `App`.
-EXIT, WORKER_EXIT, FREED = "exit", "worker exit", "freed"
+
+# The phases that a member reports.
+SERVING = "serving"
+JOINING = "joining"
+NO_SPACE = "no space"
+REPLACED = "replaced"
+
+# What a member hands over before it stops.
+ALL = "all"  #: leadership and role
+LEADERSHIP = "leadership"
+NOTHING = "nothing"
+
+# Reasons to leave without `close`.
+EXIT = "exit"  #: a program exits
+WORKER_EXIT = "worker exit"  #: a server's worker exits
+FREED = "freed"  #: Python has freed an `App`
+
 #: Exit status of a member that ends itself because it cannot use its disk. The last line of its
 #: standard error says why.
 DISK_FAILED = os.EX_IOERR
 #: Files in a private member's folder, by which other containers reach it.
-CHANNEL_SOCKET, SQL_SOCKET = "member.channel-socket", "member.sql-socket"
+CHANNEL_SOCKET = "member.channel-socket"
+SQL_SOCKET = "member.sql-socket"
 
 CHUNK = 65536  #: bytes that are read at a time
 
@@ -75,9 +88,11 @@ def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
         stat = os.stat(path)
         if [stat.st_dev, stat.st_ino] != list(state["lock"]):
             return True
+
         written, name = state.get("token", (stat.st_mtime_ns, ""))  # 0.2.0 has none
         if written == stat.st_mtime_ns:
             return False
+        # A new modification time may come from `touch`, so compare the content.
         with open(path, "rb", buffering=0) as lock:
             return bool(socket_name(lock.fileno()) != name)
     except OSError as error:  # a member reports other faults of its disk
@@ -93,13 +108,15 @@ def archive_id(options: Message) -> list[int] | None:
 
 
 def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
-    """Return a channel to the member that runs in the directory; None if none listens."""
+    """Return a channel to the member that runs in the directory, or None if none listens."""
     try:
         with open(member_folder(directory) / LOCK_FILE, "rb", buffering=0) as lock:
-            name, owner = socket_name(lock.fileno()), os.fstat(lock.fileno()).st_uid
+            name = socket_name(lock.fileno())
+            owner = os.fstat(lock.fileno()).st_uid
         connection = socket.socket(socket.AF_UNIX)
     except OSError:  # a start reports what is wrong with the directory
         return None
+
     with suppress(OSError):
         connection.setblocking(False)  # the queue of a frozen member may be full
         try:
@@ -120,7 +137,10 @@ def encode(message: Message) -> bytes:
 
 
 def decode(received: bytes) -> tuple[list[Message], bytes]:
-    """Return the complete messages, and the beginning of the next one; ValueError."""
+    """Return the complete messages, and the beginning of the next one.
+
+    Raises ValueError if a line is not JSON.
+    """
     *lines, rest = received.split(b"\n")
     return [json.loads(line) for line in lines], rest
 

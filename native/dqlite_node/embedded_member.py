@@ -22,7 +22,8 @@ from dqlite_node.option_field import declared
 class SharedMember(Supervisor):
     """This process's handle on the member of a directory; arguments and defaults as for `App`."""
 
-    _is_shared = _is_url = True
+    _is_shared = True
+    _is_url = True
 
     def __init__(
         self,
@@ -64,6 +65,7 @@ class SharedMember(Supervisor):
         """
         if len(self.addresses) > 1 and self._wanted_options()["cluster"]:
             known = ""  # a new directory gets the data from the other members
+
         with self._lock:
             is_used = self._owner_pid == os.getpid() and self.is_running
             if is_used and self._has_lost_directory():
@@ -71,6 +73,7 @@ class SharedMember(Supervisor):
             if not (is_used and self.is_running):
                 limit = self._start_timeout if timeout is None else timeout
                 self._start(limit, returns=bool(known))
+
         if known and self.directory_id not in ("", known):
             raise NodeStartError(
                 f"data directory {self.data_dir} was replaced while the connection was open",
@@ -92,7 +95,10 @@ class SharedMember(Supervisor):
                 self._stop_process(LEADERSHIP)
 
     def _plan_restart(self) -> float | None:
-        """Nobody waits for a private member whose directory is gone; a connect starts the next."""
+        """Plan no restart for a private member whose directory is gone.
+
+        The next connection starts a new member.
+        """
         with self._lock:
             if self.known_cluster.options["address"] or not self._has_lost_directory():
                 return super()._plan_restart()

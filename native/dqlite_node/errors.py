@@ -59,8 +59,10 @@ class FileDamaged(ArchiveError):
 class NodeCrashed(NodeError):
     """The member's process ended by itself.
 
-    signal: number of the signal that ended it, or None. exitcode: 0 to 255, or None. last_lines:
-    the last lines that it wrote to its standard error.
+    Attributes:
+        signal: The number of the signal that ended it, or None.
+        exitcode: Its exit status from 0 to 255, or None.
+        last_lines: The last lines that it wrote to its standard error.
     """
 
     def __init__(
@@ -83,9 +85,16 @@ class NodeCrashed(NodeError):
     def from_returncode(
         cls, returncode: int | None, address: str, last_lines: Sequence[str]
     ) -> NodeCrashed:
-        """Make the error from `subprocess`'s return code: negative is a signal's number.
+        """Make the error from the return code of a process.
 
-        None if the code is unknown, because other code has waited for the process.
+        Args:
+            returncode: As in `subprocess`, where a negative code is a signal's number. None if it
+                is unknown, because other code has waited for the process.
+            address: The member's address.
+            last_lines: The last lines that the process wrote to its standard error.
+
+        Returns:
+            An error whose message says how the process ended.
         """
         signal = -returncode if returncode is not None and returncode < 0 else None
         exitcode = None if signal else returncode
@@ -98,6 +107,7 @@ class NodeCrashed(NodeError):
             how = "Killed, by a user, or by the system for lack of memory (see the kernel's log)"
         elif signal == signals.SIGABRT and not last_lines:  # libuv does so without a word
             how = "Aborted, perhaps for lack of memory or threads (see ulimit -v, -u and TasksMax)"
+
         tail = "".join(f"\n  | {line}" for line in last_lines)
         return cls(
             f"the process of member {address} crashed: {how}{tail}",

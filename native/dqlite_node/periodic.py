@@ -48,6 +48,7 @@ class PeriodicTask:
         self._on_error = on_error
         self._log_prefix = log_prefix
         self._log_level = log_level
+
         self._stopping = stopping or threading.Event()
         self._wake_up = threading.Event()
         self._is_finishing = False
@@ -81,12 +82,14 @@ class PeriodicTask:
         return not self._thread.is_alive()
 
     def _run(self) -> None:
-        pause, is_last = self._delay, False
+        pause = self._delay
+        is_last = False
         while not is_last:
             self._wake_up.wait(min(pause, threading.TIMEOUT_MAX))
             self._wake_up.clear()  # before the flags are read, or a wake-up could get lost
             if self._stopping.is_set():
                 return
+
             is_last = self._is_finishing
             try:
                 pause = self._step()
@@ -96,7 +99,8 @@ class PeriodicTask:
                 pause = self._on_error(error)
 
     def _report(self, reason: str) -> None:
-        now, last = time.monotonic(), self._logged
+        now = time.monotonic()
+        last = self._logged
         is_new = last is None or (reason != last[0] and now >= last[1] + LOG_INTERVAL)
         if is_new and not self._stopping.is_set():  # stopping may be what has failed the step
             self._logged = reason, now

@@ -68,7 +68,10 @@ def _drop(url_for: _UrlFactory, database: str) -> None:
 
 
 def _parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
-    """Return the addresses and options of a URL, but not its database; or `InterfaceError`."""
+    """Return the addresses and options of a URL, but not its database.
+
+    Raises InterfaceError if the URL is invalid, has no host, or has `tls_key_password`.
+    """
     target = interpret(split_url(url)) if "://" in url else None
     # Without a host, SQLAlchemy would use DQLITE_URL, which may name the production cluster.
     if target is None or not target.addresses:
