@@ -40,7 +40,7 @@ def raw(raw):
 
 @pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE"])
 @pytest.mark.parametrize("sql", REFUSED)
-def test_a_refused_statement(raw, sql, begin):
+def test_forbidden_statement_fails_as_not_authorized(raw, sql, begin):
     if begin:
         raw.execute(begin)
     for run in (raw.execute, raw.query):
@@ -58,7 +58,7 @@ def test_the_schema_and_its_pages_are_read_only(raw, sql):
         assert caught.value.code == ERROR
 
 
-def test_vacuum_writes_no_file(raw):
+def test_vacuum_into_a_file_is_not_authorized(raw):
     with pytest.raises(Refused) as caught:
         raw.execute("VACUUM INTO 'x'")
     assert caught.value.code == NOT_AUTHORIZED
@@ -89,7 +89,7 @@ def test_a_view_does_not_hide_a_refused_function(raw):
         ("PRAGMA no_such_pragma = 1", []),
     ],
 )
-def test_settings_that_a_member_keeps(raw, sql, rows):
+def test_pragmas_cannot_change_the_fixed_settings_of_a_member(raw, sql, rows):
     raw.execute(sql)
     assert raw.query(sql) == rows
     raw.execute("INSERT INTO t(a) VALUES ('after')")

@@ -41,7 +41,7 @@ def effect_of(client, message):
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-def test_the_effect_is_that_of_begin_and_the_request(raw, connect, name):
+def test_begin_flag_has_the_same_effect_as_a_separate_begin(raw, connect, name):
     separate = connect()
     separate.execute("BEGIN")
     expected = effect_of(separate, REQUESTS[name])
@@ -58,6 +58,6 @@ def test_the_flag_within_a_transaction_closes_the_connection(raw, connect):
     assert raw.query("SELECT id FROM t") == [(1,)]
 
 
-def test_the_flag_on_another_request_closes_the_connection(raw):
+def test_begin_flag_on_a_non_sql_request_closes_the_connection(raw):
     with pytest.raises(ConnectionLost):
         effect_of(raw, with_begin(encode(Request.LEADER, 0)))

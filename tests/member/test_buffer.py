@@ -15,7 +15,7 @@ ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x <
 
 
 @pytest.mark.parametrize("columns", [17, 33, 200, 2000])
-def test_a_wide_row_near_the_end_of_a_part(connect, columns):
+def test_wide_row_near_a_chunk_boundary_arrives_complete(connect, columns):
     named = ", ".join(map(str, range(1, columns)))
     client = connect()
     for page in (32 << 10, 120 << 10, 128 << 10):
@@ -25,7 +25,7 @@ def test_a_wide_row_near_the_end_of_a_part(connect, columns):
             assert [len(row) for row in rows] == [columns] * 12
 
 
-def test_long_names_of_columns(raw):
+def test_long_column_names_work_up_to_a_limit_and_then_fail_as_too_big(raw):
     long = "x" * 5000
     assert raw.query(f"SELECT '{long}'") == [(long,)]
     for sql in ("SELECT '{}'", "INSERT INTO t(a) VALUES (1) RETURNING '{}'"):
@@ -34,7 +34,7 @@ def test_long_names_of_columns(raw):
         assert caught.value.code == TOO_BIG
 
 
-def test_names_that_another_client_has_made_too_long(raw, connect):
+def test_cached_query_fails_once_added_columns_make_its_names_too_long(raw, connect):
     other = connect()
     assert raw.query("SELECT * FROM t") == [(1, "x")]
     for number in range(40):
@@ -44,7 +44,7 @@ def test_names_that_another_client_has_made_too_long(raw, connect):
     assert caught.value.code == TOO_BIG
 
 
-def test_a_read_of_a_copy_after_a_large_row(raw, database):
+def test_replica_read_returns_all_rows_after_a_large_row_resized_the_buffer(raw, database):
     """Its rows are one part of up to 1 MiB, and the large row has changed the buffer."""
     large = "SELECT zeroblob(20000) FROM generate UNION ALL SELECT zeroblob(20000)"
     raw.execute("CREATE TABLE generate (a)")
@@ -53,7 +53,7 @@ def test_a_read_of_a_copy_after_a_large_row(raw, database):
     assert len(raw.read_copy(database, large)) == 4
 
 
-def test_the_counts_of_many_rows_always_fit_behind_their_error(raw):
+def test_exec_many_truncates_a_long_error_so_that_its_counts_fit(raw):
     """So the answer needs no memory that could be missing."""
     text = "x" * 100_000
     raw.execute(f"CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT RAISE(FAIL, '{text}'); END")
@@ -62,7 +62,7 @@ def test_the_counts_of_many_rows_always_fit_behind_their_error(raw):
     assert 100 < len(progress.failure.message) < 1024
 
 
-def test_the_error_of_a_read_needs_too_much_memory(interposer, database):
+def test_read_whose_error_text_needs_too_much_memory_fails_cleanly(interposer, database):
     long_error = "SELECT json_extract('{}', printf('%.*c', 70000000, 'x'))"
     with (
         LocalCluster(1, launcher=interposer.launcher) as cluster,

@@ -26,7 +26,7 @@ def _backend(monkeypatch):
     import native_build  # noqa: F401 - before the path is as it was: setuptools adds to it, once
 
 
-def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
+def test_wrapping_a_function_that_libdqlite_never_calls_fails_the_build(tmp_path):
     import native_build
     from buildlib import libraries
 
@@ -39,14 +39,14 @@ def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
         native_build.link_engine(library, [str(source)], target)
 
 
-def test_the_trial_of_untested_versions_accepts_the_tested_one_and_warns(capsys):
+def test_smoke_test_passes_a_working_build_and_warns_of_untested_versions(capsys):
     from buildlib import smoke_test
 
     smoke_test.run_smoke_test(Path(dqlite_node._ffi.__file__), "sqlite 9")
     assert "WARNING: members are built with sqlite 9" in capsys.readouterr().err
 
 
-def test_an_isolated_build_has_all_packages_that_the_trial_needs():
+def test_build_requirements_include_all_packages_that_the_smoke_test_needs():
     text = (ROOT / "pyproject.toml").read_text()
     lists = re.findall(r"^(?:requires|dependencies) = \[(.*?)\]", text, re.M | re.S)
     build, members = (set(re.findall(r'"(.*?)"', each)) for each in lists)
@@ -54,7 +54,7 @@ def test_an_isolated_build_has_all_packages_that_the_trial_needs():
     assert missing == ["cryptography", "scramp"]  # the trial's members have no secret
 
 
-def test_members_that_fail_the_trial_end_the_build(tmp_path):
+def test_failed_smoke_test_fails_the_build(tmp_path):
     from buildlib import smoke_test
 
     module = tmp_path / Path(dqlite_node._ffi.__file__).name
@@ -73,7 +73,7 @@ def test_a_module_that_cannot_be_loaded_ends_the_build(tmp_path):
         smoke_test.check_loads(module)
 
 
-def test_the_module_sqlite3_promises_the_pinned_version():
+def test_sqlite3_module_reports_the_pinned_sqlite_version():
     from buildlib import pins
 
     version = pins.SQLITE.version.replace(".", ", ")
@@ -111,7 +111,7 @@ def pack(folder, target, inside="dqlite-1"):
 
 
 @pytest.mark.parametrize("inside", [None, "dqlite-1", "."])
-def test_the_tested_source_needs_no_trial_as_a_folder_or_an_archive(copy, monkeypatch, inside):
+def test_pinned_source_counts_as_tested_as_a_folder_or_an_archive(copy, monkeypatch, inside):
     from buildlib import libraries
 
     (copy / "README.md").write_text("not used by the build")
@@ -121,7 +121,7 @@ def test_the_tested_source_needs_no_trial_as_a_folder_or_an_archive(copy, monkey
     assert not libraries.find_engine().untested
 
 
-def test_a_changed_source_needs_the_trial_unless_it_only_gives_headers(copy):
+def test_modified_source_counts_as_untested_unless_only_its_headers_are_used(copy):
     from buildlib import libraries
 
     change(copy / "src/vfs.c", "0x40000000;", "0x20000000;")
@@ -156,7 +156,7 @@ def test_a_release_takes_nothing_but_the_pinned_sources(copy, monkeypatch, varia
         ("dqlite", "libdqlite 0.* is too old"),
     ],
 )
-def test_what_is_no_usable_source_is_refused(copy, monkeypatch, named, said):
+def test_unusable_dqlite_source_is_refused_with_the_reason(copy, monkeypatch, named, said):
     from buildlib import sources
 
     change(copy / "include/dqlite.h", "DQLITE_VERSION_MAJOR 1", "DQLITE_VERSION_MAJOR 0")
@@ -187,7 +187,7 @@ def test_objects_are_compiled_once_for_each_source_and_flags(copy, monkeypatch):
     assert len({first[0], second[0], compiled()[0]}) == 3
 
 
-def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
+def test_wrapper_with_a_mismatched_signature_fails_to_compile(copy):
     from buildlib import libraries
 
     change(copy / "src/lib/buffer.h", "void buffer__reset(", "int buffer__reset(")
@@ -207,7 +207,7 @@ def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
 @pytest.mark.parametrize(
     "text", ['#include "engine.h"\nint __wrap_sqlite3_reset(', "int __wrap_sqlite3_step("]
 )
-def test_a_replaced_function_that_the_compiler_cannot_check_ends_the_build(tmp_path, text):
+def test_wrapper_without_a_signature_check_fails_the_build(tmp_path, text):
     import native_build
 
     (tmp_path / "own.c").write_text(text)

@@ -68,7 +68,7 @@ def debian_has(sources, monkeypatch):
     return offer
 
 
-def test_the_makers_serve_a_system_without_apt_once(sources, pin):
+def test_without_apt_the_source_is_downloaded_from_upstream_and_cached(sources, pin):
     pack(MAKERS)
     found = sources.find_source(pin)
     assert found.is_pinned
@@ -78,7 +78,7 @@ def test_the_makers_serve_a_system_without_apt_once(sources, pin):
 
 
 @pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
-def test_apt_comes_before_the_makers(sources, pin, monkeypatch, capsys):
+def test_apt_is_preferred_to_the_upstream_download(sources, pin, monkeypatch, capsys):
     monkeypatch.setattr(sources.apt, "mirror", lambda: f"copy:{Path.cwd()}/mirror/")
     pack(MAKERS)
     pack(POOL)
@@ -86,7 +86,7 @@ def test_apt_comes_before_the_makers(sources, pin, monkeypatch, capsys):
     assert "zip 1.0 from apt" in capsys.readouterr().err
 
 
-def test_a_folder_comes_first_and_its_wrong_files_are_passed_over(sources, pin, monkeypatch):
+def test_local_source_folder_is_used_and_its_wrong_versions_are_skipped(sources, pin, monkeypatch):
     pack(Path("own/zip-0.9.tgz"), "0.9")
     pack(Path("own/zip-1.0.tgz"))
     monkeypatch.setenv("DQLITE_SOURCES", "own")
@@ -94,7 +94,7 @@ def test_a_folder_comes_first_and_its_wrong_files_are_passed_over(sources, pin, 
 
 
 @pytest.mark.parametrize("places", ["apt", "none"])
-def test_the_makers_can_be_ruled_out(sources, pin, monkeypatch, capsys, places):
+def test_dqlite_places_can_forbid_upstream_downloads(sources, pin, monkeypatch, capsys, places):
     pack(MAKERS)
     monkeypatch.setenv("DQLITE_PLACES", places)
     with pytest.raises(sources.BuildError, match="cannot get the source"):
@@ -119,7 +119,7 @@ def test_a_bad_download_is_refused_and_not_kept(sources, pin, damage, said):
     assert sources.find_source(pin).is_pinned
 
 
-def test_a_pin_that_no_place_has_gives_way_to_debians_version(sources, pin, debian_has):
+def test_unavailable_pinned_version_falls_back_to_the_debian_version(sources, pin, debian_has):
     debian_has("1.1")
     found = sources.find_source(pin)
     assert not found.is_pinned
@@ -128,7 +128,9 @@ def test_a_pin_that_no_place_has_gives_way_to_debians_version(sources, pin, debi
     assert sources.find_source(pin) == found
 
 
-def test_a_release_refuses_even_a_substitute_that_is_kept(sources, pin, debian_has, monkeypatch):
+def test_release_build_refuses_even_a_cached_fallback_version(
+    sources, pin, debian_has, monkeypatch
+):
     debian_has("1.1")
     sources.find_source(pin)
     monkeypatch.setenv("DQLITE_PINNED", "1")
@@ -137,21 +139,23 @@ def test_a_release_refuses_even_a_substitute_that_is_kept(sources, pin, debian_h
 
 
 @pytest.mark.parametrize(("version", "said"), [("0.8", "too old"), ("1.0", "were altered")])
-def test_what_is_no_substitute(sources, pin, debian_has, version, said):
+def test_too_old_or_altered_debian_source_is_refused_as_a_fallback(
+    sources, pin, debian_has, version, said
+):
     debian_has(version, code="int two;")
     with pytest.raises(sources.BuildError, match=f"another version: .*{said}"):
         sources.find_source(pin)
 
 
 @pytest.mark.parametrize("name", ["DQLITE_PLACES", "DQLITE_SOURCES", "DQLITE_PINNED"])
-def test_a_wrong_variable_is_named(sources, pin, monkeypatch, name):
+def test_invalid_environment_variable_is_named_in_the_error(sources, pin, monkeypatch, name):
     monkeypatch.setenv(name, "wrong")
     with pytest.raises(sources.BuildError, match=f"{name}=wrong"):
         sources.find_source(pin)
 
 
 @pytest.mark.parametrize("version", [[], ["1.1"]])
-def test_one_command_changes_a_pin(sources, pin, debian_has, monkeypatch, version):
+def test_pin_script_updates_the_version_and_digest(sources, pin, debian_has, monkeypatch, version):
     debian_has("1.1")
     newer = sources.read(pin, pack(Path("makers/zip-1.1.tgz"), "1.1"))
     table = Path("native/buildlib/pins.py")

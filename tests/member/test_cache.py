@@ -99,7 +99,9 @@ def test_the_event_loop_never_waits_for_a_page(member, writer, database):
 
 
 @pytest.mark.parametrize("end", ["rollback", "close"])
-def test_a_transaction_that_is_taken_back_leaves_nothing(member, writer, database, end):
+def test_rollback_or_disconnect_frees_spilled_pages_and_changes_no_rows(
+    member, writer, database, end
+):
     rows = writer.execute(ALL).fetchall()
     with RawClient(member.address, database) as raw:
         raw.execute("BEGIN")
@@ -112,7 +114,7 @@ def test_a_transaction_that_is_taken_back_leaves_nothing(member, writer, databas
     assert writer.execute(ALL).fetchall() == rows
 
 
-def test_more_databases_than_files_are_open(member, database):
+def test_databases_stay_readable_when_they_outnumber_the_open_files(member, database):
     names = [f"{database}_{number}" for number in range(40)]
     with ExitStack() as stack:
         connections = [
@@ -127,7 +129,7 @@ def test_more_databases_than_files_are_open(member, database):
             assert connection.execute("SELECT max(a) FROM t").fetchone() == (100 + number,)
 
 
-def test_a_removed_database_leaves_its_file_to_the_next(member, writer, database):
+def test_database_recreated_after_a_drop_reads_back_its_own_rows(member, writer, database):
     writer.execute(ALL).fetchall()
     with Client(member.address) as client:
         client.drop_database(database, force=True)
@@ -140,6 +142,6 @@ def test_a_removed_database_leaves_its_file_to_the_next(member, writer, database
         assert connection.execute(ALL).fetchall() == rows
 
 
-def test_it_says_wal_as_a_database_does_whose_readers_never_wait(raw):
+def test_journal_mode_is_always_reported_as_wal(raw):
     assert raw.query("PRAGMA journal_mode = DELETE") == [("wal",)]
     assert raw.query("SELECT * FROM pragma_journal_mode") == [("wal",)]

@@ -87,7 +87,7 @@ def run_random_statement(client, chance):
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(2, 40))]
 )
-def test_whenever_the_rows_of_a_table_differ_its_version_does(writers, seed):
+def test_table_version_changes_whenever_its_rows_change(writers, seed):
     chance, observer, counts = random.Random(seed), writers.plain, Counter()
     observer.execute(SCHEMA)
     clients = [writers.open(patience=5) for _ in range(2)]
@@ -117,13 +117,13 @@ def test_whenever_the_rows_of_a_table_differ_its_version_does(writers, seed):
         f"BEGIN; UPDATE t SET v = 1; {COUNT}; COMMIT",
     ],
 )
-def test_what_commits_no_row_of_a_table_keeps_its_version(writers, sql):
+def test_table_version_stays_the_same_if_no_change_to_the_table_is_committed(writers, sql):
     before = version(writers.plain, "t")
     writers.open().execute(sql)
     assert version(writers.plain, "t") == before
 
 
-def test_a_kept_statement_learns_of_a_new_trigger(writers):
+def test_kept_statement_bumps_the_version_of_a_table_that_a_new_trigger_writes(writers):
     client = writers.open()
     client.execute(COUNT)
     writers.plain.execute(
@@ -136,7 +136,7 @@ def test_a_kept_statement_learns_of_a_new_trigger(writers):
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_a_parked_transaction_keeps_its_tables(writers, end):
+def test_parked_transaction_bumps_table_versions_only_when_it_commits(writers, end):
     before, client = version(writers.plain, "t"), writers.begin()
     client.execute(ADD, 1)
     writers.plain.execute(f"BEGIN; INSERT INTO other VALUES (0); {end}")
@@ -146,7 +146,7 @@ def test_a_parked_transaction_keeps_its_tables(writers, end):
     assert version(writers.plain, "t") != before
 
 
-def test_each_waiter_is_answered_for_its_own_tables(writers):
+def test_wait_request_wakes_only_for_changes_to_its_own_tables(writers):
     waiters = {tables: writers.open() for tables in [(), ("t",), ("T", "other"), ("counter",)]}
     before, gone = version(writers.plain), writers.open()
     for tables, client in (((), gone), *waiters.items()):

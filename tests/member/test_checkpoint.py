@@ -29,7 +29,7 @@ def fill(addresses, database, writer):
 
 
 @pytest.mark.parametrize("rows", [21, 6000], ids=["small", "large"])
-def test_what_the_cluster_drops_the_old_leader_drops_too(patient_cluster, database, rows):
+def test_old_leader_discards_a_commit_that_the_cluster_lost(patient_cluster, database, rows):
     cluster = patient_cluster
     cluster.heal(60)
     with closing(connect(cluster.addresses, database, failover="raise")) as writer:

@@ -146,7 +146,7 @@ def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
 
 
 @pytest.mark.sanitizer
-def test_commits_that_wait_share_an_entry(scene):
+def test_queued_commits_are_batched_into_one_log_entry(scene):
     """They take two entries. But members that have just started write up to eight by themselves."""
     reader, *writers = (scene.open() for _ in range(16))
     index = one(reader, "SELECT dqlite_index()")
@@ -169,7 +169,7 @@ def test_a_commit_that_changes_nothing_needs_a_majority(scene):
 
 
 @pytest.mark.slow
-def test_was_applied_does_not_believe_the_token_of_a_commit_that_gets_lost(scene):
+def test_was_applied_waits_for_a_pending_commit_and_is_false_if_it_is_lost(scene):
     writer, asking = scene.open(autocommit=False, failover="raise"), scene.open()
     token = begin_transaction(writer)
     writer.execute("INSERT INTO t VALUES (1, 1)")
@@ -194,7 +194,7 @@ def by_hand(connection, function):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("run", [run_transaction, by_hand])
-def test_a_program_cannot_act_on_a_row_that_gets_lost(scene, run):
+def test_transaction_never_sees_a_row_whose_commit_is_later_lost(scene, run):
     writer = scene.open(failover="raise")  # or it sends the row again, to the next leader
     program, counts = scene.open(), []
     scene.freeze()
@@ -210,7 +210,7 @@ def test_a_program_cannot_act_on_a_row_that_gets_lost(scene, run):
 
 
 @pytest.mark.slow
-def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
+def test_leader_stops_cleanly_and_fails_pending_commits_and_reads(scene):
     reader, *writers = (scene.open(failover="raise") for _ in range(4))
     scene.freeze()
     calls = [scene.insert_later(each, number) for number, each in enumerate(writers, 1)]
@@ -236,7 +236,7 @@ def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
         ),
     ],
 )
-def test_commits_of_many_rows_share_an_entry_and_a_landmark(scene, changes, listed):
+def test_batched_bulk_changes_share_one_log_entry_and_one_history_record(scene, changes, listed):
     reader, first, *writers = (scene.open() for _ in range(2 + len(changes)))
     reader.execute("CREATE TABLE u AS SELECT key AS a FROM json_each(?)", [str([0] * 50)])
     before = one(reader, "SELECT dqlite_index()")
@@ -259,7 +259,7 @@ def test_commits_of_many_rows_share_an_entry_and_a_landmark(scene, changes, list
 
 
 @pytest.mark.slow
-def test_going_back_before_a_large_delete_keeps_all_that_was_acknowledged(tmp_path):
+def test_restore_to_just_before_a_large_delete_keeps_all_acknowledged_rows(tmp_path):
     with LocalCluster(3, **PATIENT) as cluster, ExitStack() as stack:
         scene = Scene(cluster, "app", stack)
         connection = scene.open()
@@ -279,7 +279,7 @@ def test_going_back_before_a_large_delete_keeps_all_that_was_acknowledged(tmp_pa
 
 
 @pytest.mark.release
-def test_members_of_another_program_follow_shared_entries_and_lead():
+def test_plain_libdqlite_member_replicates_batched_commits_and_can_lead():
     cluster = LocalCluster(3, **PATIENT)
     other = cluster.members[2]
     options = {"launcher": plain(), "restart": 0, **PATIENT}

@@ -20,7 +20,7 @@ ROUNDS = int(os.environ.get("ROUNDS", "2"))
 
 @pytest.mark.timeout(120 + 60 * ROUNDS)
 @pytest.mark.parametrize(("options", "first"), [({}, 0), (SMALL, 1)], ids=["default", "small"])
-def test_leaders_lose_commits_and_no_client_has_learned_of_them(tmp_path, options, first):
+def test_when_leaders_lose_commits_no_client_has_seen_their_rows(tmp_path, options, first):
     """They begin with different faults, so that two rounds of each have all kinds."""
     seed = int(os.environ.get("SEED") or random.randrange(10**9))
     with LocalCluster(3, directory=tmp_path, network_latency_ms=30, **options) as cluster:

@@ -57,7 +57,9 @@ def test_others_are_served_while_a_statement_is_compiled(raw, connect, send):
 
 
 @pytest.mark.release
-def test_named_parameters_by_the_thousand(raw, connect, victim, database):
+def test_compiling_thousands_of_named_parameters_does_not_block_other_clients(
+    raw, connect, victim, database
+):
     values = {f"id_{n}": n for n in range(10_000)}
     sql = f"SELECT count(*) FROM t WHERE id IN ({', '.join(f':{name}' for name in values)})"
     found = []
@@ -72,7 +74,7 @@ def test_named_parameters_by_the_thousand(raw, connect, victim, database):
 
 @pytest.mark.release
 @pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-def test_a_short_text_that_a_new_view_makes_slow(raw, connect, begin):
+def test_slow_recompile_after_a_view_change_does_not_block_other_clients(raw, connect, begin):
     """Also if the connection has kept the statement, and then learns of the view late."""
     other, sql = connect(), "SELECT x FROM v"
     raw.execute("CREATE VIEW v AS SELECT a AS x FROM t WHERE id = 1")
@@ -86,7 +88,7 @@ def test_a_short_text_that_a_new_view_makes_slow(raw, connect, begin):
     assert answers_during(partial(raw.query, sql), partial(other.query, "SELECT 1")) > FEW
 
 
-def test_a_short_read_of_a_copy_gives_up_compiling(raw, database):
+def test_short_replica_read_is_refused_if_compiling_takes_too_long(raw, database):
     raw.execute(f"CREATE VIEW v AS {SELECTS['WITH that doubles'](14, 'SELECT 1 AS x')}")
     with pytest.raises(Refused) as caught:
         raw.read_copy(database, "SELECT x FROM v")
@@ -117,7 +119,7 @@ def test_compiling_ends_when_its_client_goes(raw, connect):
 @pytest.mark.parametrize(
     "sql", [ENDLESS, SELECTS["FTS5 alternatives"](10**6, "")], ids=["statement", "full-text query"]
 )
-def test_the_limit_for_a_statement_holds_for_compiling(database, sql):
+def test_statement_timeout_applies_to_compiling(database, sql):
     with (
         LocalCluster(1, statement_timeout=0.2) as cluster,
         RawClient(cluster.addresses[0], database, timeout=60) as client,
@@ -128,13 +130,13 @@ def test_the_limit_for_a_statement_holds_for_compiling(database, sql):
 
 
 @pytest.mark.parametrize("tail", ["", ";", " -- note", "; /* note */ ;\n-- note\n", "/* open"])
-def test_what_may_follow_a_query(raw, tail):
+def test_query_may_end_with_semicolons_and_comments(raw, tail):
     assert raw.query(f"SELECT a FROM t{tail}") == [("x",)]
     assert raw.ask(Request.PREPARE, 0, f"SELECT a FROM t{tail}").params == 0
 
 
 @pytest.mark.parametrize("tail", ["; SELECT 1", "; /* note */ nonsense", f"; {SLOW}"], ids=len)
-def test_what_may_not_follow_a_query(raw, tail):
+def test_query_followed_by_a_second_statement_is_refused(raw, tail):
     for send in raw.query, partial(raw.ask, Request.PREPARE, 0):
         with pytest.raises(Refused, match="nonempty statement tail"):
             send(f"SELECT a FROM t{tail}")
@@ -169,7 +171,7 @@ def test_a_member_steps_down_and_stops_while_it_compiles(database):
                     raw.read()
 
 
-def test_the_disk_has_threads_while_statements_have_all_theirs(database):
+def test_follower_keeps_replicating_while_statements_occupy_all_threads(database):
     endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
     with (
         LocalCluster(2, pool_threads=1, kept_log=1 << 20, **PATIENT) as cluster,

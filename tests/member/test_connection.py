@@ -12,7 +12,7 @@ FILL = (
 )
 
 
-def test_a_large_transaction_that_rolls_back_to_a_savepoint(raw):
+def test_large_transaction_commits_intact_after_rollback_to_a_savepoint(raw):
     raw.query("PRAGMA cache_spill = ON")
     for sql in ("BEGIN", FILL, "SAVEPOINT s", FILL, "ROLLBACK TO s", "COMMIT"):
         raw.execute(sql)

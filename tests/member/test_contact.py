@@ -41,7 +41,7 @@ def accept_keep_alive(listener):
                 return
 
 
-def test_a_follower_connects_again_after_each_cut(three):
+def test_followers_reconnect_to_a_peer_after_each_dropped_connection(three):
     number = (three.leader_index() + 1) % 3
     three.kill(number)
     with socket.create_server(split_address(three.addresses[number])) as listener:

@@ -60,7 +60,9 @@ def extensions(build_extension):
     [([read, read_copy, write_once, write_alone], False), ([read], True)],
     ids=["plain", "tls"],
 )
-def test_only_one_member_ends(extensions, certificates, database, uses, has_tls):
+def test_only_one_member_ends_when_a_statement_causes_a_crash(
+    extensions, certificates, database, uses, has_tls
+):
     tls = certificates.member() if has_tls else None
     options = {"connect_timeout": 60, **(tls.client_options if tls else {})}
     with LocalCluster(3, extensions=extensions, tls=tls, network_latency_ms=100) as cluster:
@@ -78,7 +80,7 @@ def test_only_one_member_ends(extensions, certificates, database, uses, has_tls)
 
 
 @pytest.mark.crashes
-def test_a_crash_in_the_event_loop_is_told(extensions, database):
+def test_crash_in_the_event_loop_is_reported_to_the_client(extensions, database):
     """A short read of a copy runs there, unless it needs a page from the disk."""
     with (
         LocalCluster(1, extensions=extensions) as cluster,

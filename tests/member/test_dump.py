@@ -107,7 +107,7 @@ def test_clients_that_do_not_read_take_little_memory_and_no_thread(member):
         assert memory(member) - before < ROWS * ROW // 2
 
 
-def test_a_dump_has_the_rows_of_its_beginning(member, tmp_path):
+def test_dump_is_a_snapshot_unaffected_by_later_writes(member, tmp_path):
     sql = "SELECT hex(substr(b, -8)) FROM t"
     with ExitStack() as stack, RawClient(member.address, "app") as writer:
         rows = writer.query(sql)
@@ -128,14 +128,14 @@ def test_the_member_stops_while_a_client_does_not_read(member):
         assert client.leader() == member.address
 
 
-def test_an_unknown_database(member):
+def test_dump_of_an_unknown_database_fails_and_the_connection_stays_usable(member):
     with RawClient(member.address, "app") as client:
         with pytest.raises(Refused) as refusal:
             client.ask(Request.DUMP, "other")
         assert (refusal.value.code, client.query("SELECT 1")) == (1002, [(1,)])
 
 
-def test_files_are_given_while_statements_have_all_threads(member):
+def test_file_reads_are_served_while_statements_occupy_all_threads(member):
     endless = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
     with RawClient(member.address, "app") as busy, Client(member.address) as client:
         busy.send(Request.QUERY_SQL, 0, endless, ())
@@ -146,7 +146,7 @@ def test_files_are_given_while_statements_have_all_threads(member):
     assert (member.data_dir / name).read_bytes()[5000:].startswith(parts[0])
 
 
-def test_an_error_of_the_disk_that_passes(interposer, caplog):
+def test_member_recovers_with_its_own_files_after_a_transient_read_error(interposer, caplog):
     """The member ends, and comes back with its own files."""
     options = {"cache_size": 1 << 20, "kept_log": 1 << 20, "launcher": interposer.launcher}
     with LocalCluster(1, **options) as cluster:
@@ -168,7 +168,7 @@ def test_an_error_of_the_disk_that_passes(interposer, caplog):
         assert not path.with_name("doubted").exists()
 
 
-def test_the_largest_dump():
+def test_largest_allowed_dump_is_32_gib():
     """The files have holes, which take no room on the disk, and whose checksums are zero, too."""
     most = ((2**32 - 1) * 8 - 40) // PAGE
     with LocalCluster(1, kept_history=0) as cluster:

@@ -34,7 +34,7 @@ def _first_entries(count: int, term: int = TERM) -> bytes:
 _wait = partial(wait_until, pause=0.1)
 
 
-def test_entries_that_were_cut_from_the_log(database: str) -> None:
+def test_member_survives_resent_entries_that_it_has_already_compacted(database: str) -> None:
     with LocalCluster(1, kept_log=2**20) as cluster, reserve_port() as port:
         member = cluster.members[0]
         (address,) = cluster.addresses
@@ -63,7 +63,9 @@ def test_entries_that_were_cut_from_the_log(database: str) -> None:
 
 
 @pytest.mark.crashes
-def test_the_disk_fails_while_the_term_of_such_entries_is_stored(database: str, caplog) -> None:
+def test_disk_failure_while_storing_a_new_term_stops_the_member_without_a_crash(
+    database: str, caplog
+) -> None:
     """The member ends in order, and does not free the entries twice."""
     with LocalCluster(1) as cluster, reserve_port() as port:
         (member,), (address,) = cluster.members, cluster.addresses
@@ -78,7 +80,7 @@ def test_the_disk_fails_while_the_term_of_such_entries_is_stored(database: str, 
         assert member.crash is None
 
 
-def test_a_follower_commits_no_further_than_the_message_reaches() -> None:
+def test_follower_commits_only_up_to_the_last_entry_of_the_leaders_message() -> None:
     """Beyond a shortened message, it may have entries that only a deposed leader had."""
     with LocalCluster(1, network_latency_ms=1000) as cluster, reserve_port() as port:
         (member,), (address,) = cluster.members, cluster.addresses

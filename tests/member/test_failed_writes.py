@@ -55,7 +55,7 @@ def test_a_write_without_its_temporary_file_ends_the_transaction(db):
     assert db.execute(COUNTS).fetchone() == (ROWS, 0)
 
 
-def test_the_same_outside_of_a_transaction(db):
+def test_autocommit_write_without_its_temporary_file_fails_and_changes_nothing(db):
     with pytest.raises(OperationalError, match="temporary file in") as caught:
         db.execute(DELETE).fetchall()
     assert caught.value.code == CANTOPEN
@@ -72,7 +72,7 @@ def test_a_read_without_its_temporary_file_leaves_the_transaction_open(db):
     assert db.execute(COUNTS).fetchone() == (ROWS, 1)
 
 
-def test_no_descriptor_for_the_file_of_the_database(interposer):
+def test_query_fails_while_file_descriptors_are_exhausted_and_works_afterwards(interposer):
     options = {"launcher": interposer.launcher, "kept_log": 1 << 20}
     with LocalCluster(1, **options) as cluster:
         (member,) = cluster.members
@@ -92,7 +92,9 @@ def test_no_descriptor_for_the_file_of_the_database(interposer):
             assert raw.query("SELECT sum(length(body)) FROM t") == [(1000 * ROWS,)]
 
 
-def test_a_write_without_memory_for_the_rest_of_its_result(db, member, database, interposer):
+def test_write_without_memory_for_the_rest_of_its_result_is_rolled_back(
+    db, member, database, interposer
+):
     """The result is larger than the sockets' buffers, so the member waits within it."""
     with RawClient(member.address, database) as raw:
         raw.execute("PRAGMA temp_store = MEMORY")

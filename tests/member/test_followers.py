@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.release
-def test_the_log_is_kept_for_a_member_whose_place_has_changed(database, caplog):
+def test_log_is_kept_for_a_lagging_member_after_another_member_is_removed(database, caplog):
     """It catches up without a copy, although it has missed five times `kept_log`."""
     caplog.set_level(logging.INFO, "dqlite_node")
     with (

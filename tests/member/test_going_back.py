@@ -67,7 +67,7 @@ def archived(folder):
     return [each for part in parts for each in part.transactions]
 
 
-def test_back_before_each_step_of_a_migration(folder, tmp_path):
+def test_state_before_each_step_of_a_migration_can_be_restored(folder, tmp_path):
     steps = [
         "CREATE INDEX by_pad ON t (pad)",
         CHANGE,
@@ -99,7 +99,7 @@ def test_back_before_each_step_of_a_migration(folder, tmp_path):
 
 
 @pytest.mark.release
-def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
+def test_restore_has_no_partial_transaction_after_a_leader_is_killed_mid_commit(folder, tmp_path):
     """No moment has a part of that transaction, or of the one that the next leader commits."""
     rows = 4000
     with LocalCluster(3, archive=folder, archive_interval=0.1, kept_log=KEPT, **PATIENT) as cluster:
@@ -128,7 +128,7 @@ def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
                 assert then(source, Stamp(stamp), tmp_path / "db") == [(gen, gen, rows)]
 
 
-def test_commits_that_share_entries(cluster, database, tmp_path):
+def test_point_in_time_restore_is_exact_for_batched_commits(cluster, database, tmp_path):
     """A moment has all that was acknowledged, and nothing that was begun later."""
     source, times = parse(cluster.addresses, database), {}
 

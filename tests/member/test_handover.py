@@ -94,7 +94,7 @@ def db(members, database):
         yield scene
 
 
-def test_holders_in_all_databases_commit_and_new_work_is_sent_on(db):
+def test_open_transactions_commit_and_new_ones_are_sent_to_the_next_leader(db):
     other = db.enter_context(Scene(db.cluster, f"{db.database}-2"))
     holders = [db.holder(), other.holder()]
     firsts = ("BEGIN", "BEGIN IMMEDIATE", "SAVEPOINT a", "INSERT INTO t (v) VALUES (2)")
@@ -112,7 +112,7 @@ def test_holders_in_all_databases_commit_and_new_work_is_sent_on(db):
 
 
 @pytest.mark.parametrize("start", ["BEGIN", "BEGIN; SELECT * FROM t"])
-def test_a_transaction_without_the_lock_may_still_write(db, start):
+def test_open_transaction_can_make_its_first_write_during_a_handover(db, start):
     client = db.open()
     client.execute(start)
     db.transfer()
@@ -121,7 +121,7 @@ def test_a_transaction_without_the_lock_may_still_write(db, start):
     assert db.rows_at_next_leader() == [1]
 
 
-def test_a_parked_transaction_gets_the_lock_again(db):
+def test_parked_transaction_can_commit_during_a_handover(db):
     client = db.begin()
     client.execute(ADD, 1)
     db.park()
@@ -130,7 +130,7 @@ def test_a_parked_transaction_gets_the_lock_again(db):
     assert db.rows_at_next_leader() == [1]
 
 
-def test_the_holder_of_a_named_lock_finishes(db):
+def test_handover_waits_for_the_holder_of_a_named_lock(db):
     connection = db.connect(autocommit=True)
     with connection.lock("job"):
         db.transfer()
@@ -139,7 +139,7 @@ def test_the_holder_of_a_named_lock_finishes(db):
 
 
 @pytest.mark.sanitizer
-def test_the_next_in_the_queue_of_a_named_lock_finishes_too(db):
+def test_handover_also_waits_for_the_next_waiter_of_a_named_lock(db):
     holder, waiter = db.lock_queue()
     db.transfer()
     holder.ask(Request.LOCK, LockOperation.RELEASE, 0, "job", "")
@@ -151,7 +151,7 @@ def test_the_next_in_the_queue_of_a_named_lock_finishes_too(db):
 
 
 @pytest.mark.release
-def test_late_in_the_wait_the_queue_of_a_named_lock_goes_to_the_next_leader(db):
+def test_late_in_a_handover_lock_waiters_are_sent_to_the_next_leader(db):
     holder, waiter = db.lock_queue()
     db.operator.socket.sendall(encode_transfer(0, 16))
     db.settle()
@@ -161,7 +161,7 @@ def test_late_in_the_wait_the_queue_of_a_named_lock_goes_to_the_next_leader(db):
     db.operator.read()
 
 
-def test_a_result_is_read_to_its_end(db):
+def test_handover_waits_until_an_open_result_is_fully_read(db):
     reader, rows = db.open(), []
     reader.send(Request.QUERY_SQL, 0, "SELECT zeroblob(1e6) FROM json_each(?)", (str([0] * 12),))
     reader.read_part(rows)
@@ -173,7 +173,7 @@ def test_a_result_is_read_to_its_end(db):
 
 
 @pytest.mark.sanitizer
-def test_a_holder_may_write_to_a_second_database(db):
+def test_handover_allows_writes_to_a_second_database_while_it_waits(db):
     other = db.enter_context(Writers(db.address, f"{db.database}-2"))
     holder = db.holder()
     db.transfer()
@@ -183,7 +183,7 @@ def test_a_holder_may_write_to_a_second_database(db):
 
 
 @pytest.mark.release
-def test_late_in_the_wait_only_a_database_without_transactions_gets_new_work(db):
+def test_late_in_a_handover_only_idle_databases_accept_new_work(db):
     other = db.enter_context(Writers(db.address, f"{db.database}-2"))
     reader, late = db.open(), db.open()
     reader.execute("BEGIN; SELECT * FROM t")
@@ -198,7 +198,7 @@ def test_late_in_the_wait_only_a_database_without_transactions_gets_new_work(db)
 
 
 @pytest.mark.sanitizer
-def test_writers_behind_a_forgotten_transaction_go_on_at_the_next_leader(db):
+def test_writers_blocked_by_an_abandoned_transaction_finish_on_the_next_leader(db):
     def write(connection, *statements):
         for sql in statements:
             connection.execute(sql)
@@ -224,7 +224,7 @@ def test_writers_behind_a_forgotten_transaction_go_on_at_the_next_leader(db):
 
 
 @pytest.mark.sanitizer
-def test_writers_go_on_when_the_operator_goes_away(db):
+def test_held_writers_resume_when_the_client_that_asked_for_a_handover_leaves(db):
     holder, writer, gone = db.holder(), db.open(), db.open()
     db.transfer()
     db.send(gone, ADD, 3)
@@ -238,7 +238,7 @@ def test_writers_go_on_when_the_operator_goes_away(db):
     assert writer.query("SELECT v FROM t") == [(1,), (2,)]
 
 
-def test_an_invalid_target_holds_nobody(db):
+def test_handover_to_an_invalid_target_fails_without_holding_back_writers(db):
     db.holder()
     for target in (999, db.leader.id):
         db.operator.send(Request.TRANSFER, target)
@@ -247,7 +247,7 @@ def test_an_invalid_target_holds_nobody(db):
 
 
 @pytest.mark.sanitizer
-def test_a_held_statement_can_be_cancelled(db):
+def test_statement_held_back_by_a_handover_can_be_cancelled(db):
     holder, writer = db.holder(), db.open()
     ((session,),) = writer.query("SELECT dqlite_session()")
     db.transfer()
@@ -258,7 +258,7 @@ def test_a_held_statement_can_be_cancelled(db):
     assert db.rows_at_next_leader() == [1]
 
 
-def test_a_request_with_its_begin_is_held_and_stays_in_the_transaction_if_cancelled(db):
+def test_cancelling_a_held_request_with_begin_flag_leaves_its_transaction_open(db):
     holder = db.holder()
     writer = db.open()
     ((session,),) = writer.query("SELECT dqlite_session()")
@@ -275,7 +275,7 @@ def test_a_request_with_its_begin_is_held_and_stays_in_the_transaction_if_cancel
 
 
 @pytest.mark.sanitizer
-def test_a_member_that_stops_says_that_held_writes_have_not_run(db):
+def test_held_writes_fail_as_not_leader_when_the_member_stops(db):
     _, writer = db.holder(), db.open()
     db.transfer()
     db.send(writer, ADD, 2)
@@ -284,7 +284,7 @@ def test_a_member_that_stops_says_that_held_writes_have_not_run(db):
 
 
 @pytest.mark.release
-def test_a_leader_that_is_demoted_by_a_plain_request_waits_too(db):
+def test_demoting_the_leader_also_waits_for_open_transactions(db):
     holder = db.holder()
     db.operator.send(Request.ASSIGN, db.leader.id, int(Role.SPARE))
     db.assert_waits(db.operator)
@@ -293,7 +293,7 @@ def test_a_leader_that_is_demoted_by_a_plain_request_waits_too(db):
 
 
 @pytest.mark.release
-def test_after_a_failed_transfer_writers_go_on_and_no_attempt_waits_twice(db):
+def test_failed_handover_releases_writers_and_its_retry_does_not_wait_again(db):
     dead, other = (each for each in db.cluster.members if each is not db.leader)
     _, writer = db.holder(), db.open()
     dead.kill()

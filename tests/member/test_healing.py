@@ -110,7 +110,7 @@ DAMAGE = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_a_member_comes_back_with_pages_of_the_others(cluster, caplog, damage):
+def test_member_with_damaged_pages_repairs_them_from_peers_at_startup(cluster, caplog, damage):
     index = (cluster.leader_index() + 1) % 3
     member = cluster.members[index]
     fill(cluster, 1)  # which its start applies to the files
@@ -123,7 +123,7 @@ def test_a_member_comes_back_with_pages_of_the_others(cluster, caplog, damage):
     assert f"has damaged pages: {file.path} (database app)" in caplog.text
 
 
-def test_all_are_damaged_and_need_each_other(cluster, caplog):
+def test_members_with_different_damaged_pages_repair_each_other(cluster, caplog):
     for member in cluster.members:
         member.kill()
     for number, member in enumerate(cluster.members):
@@ -140,7 +140,7 @@ def test_all_are_damaged_and_need_each_other(cluster, caplog):
     assert "copied all" not in caplog.text
 
 
-def test_the_only_member_with_the_newest_rows_is_damaged(cluster):
+def test_no_rows_are_lost_when_the_only_up_to_date_member_is_damaged(cluster):
     """The other one that has acknowledged them stays away; the third is behind."""
     leader = cluster.leader_index()
     behind, away = (leader + 1) % 3, (leader + 2) % 3
@@ -158,7 +158,7 @@ def test_the_only_member_with_the_newest_rows_is_damaged(cluster):
     assert execute(cluster, "SELECT a, hex(b) FROM t") == rows
 
 
-def test_pages_that_the_others_have_written_over_need_a_copy(cluster, caplog):
+def test_repair_falls_back_to_a_full_copy_if_peers_have_overwritten_the_page(cluster, caplog):
     index = (cluster.leader_index() + 1) % 3
     member = cluster.members[index]
     cluster.stop(index)
@@ -171,7 +171,9 @@ def test_pages_that_the_others_have_written_over_need_a_copy(cluster, caplog):
 
 
 @pytest.mark.parametrize("noted", [Role.VOTER, Role.SPARE])
-def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path, noted):
+def test_repair_by_full_copy_keeps_the_newer_entries_of_the_local_log(
+    cluster, caplog, tmp_path, noted
+):
     """The copied member has the newer files, but lacks the last rows. There is no leader.
 
     The damaged one may have ended before it had noted that the others became voters.
@@ -199,7 +201,7 @@ def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path, noted):
     assert execute(cluster, "SELECT a, hex(b) FROM t") == rows
 
 
-def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
+def test_running_member_repairs_a_damaged_page_without_a_restart(cluster, caplog):
     member = cluster.members[cluster.leader_index()]
     member.stop()
     member.start()  # its first round comes soon
@@ -210,7 +212,7 @@ def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
     assert member.pid == pid
 
 
-def test_a_leader_that_reads_a_damaged_page_comes_back(cluster, caplog):
+def test_leader_that_reads_a_damaged_page_is_repaired_and_the_query_succeeds(cluster, caplog):
     """Its client gets the right rows from the next leader."""
     sql = "SELECT sum(instr(b, x'64616d616765')), sum(length(hex(b))) FROM t"  # all pages, one row
     rows = execute(cluster, sql)
@@ -221,7 +223,7 @@ def test_a_leader_that_reads_a_damaged_page_comes_back(cluster, caplog):
     assert "page 60 " in caplog.text
 
 
-def test_a_copy_does_not_get_a_damaged_page_and_has_it_mended(cluster, caplog):
+def test_file_download_never_returns_a_damaged_page_and_triggers_its_repair(cluster, caplog):
     member = cluster.members[(cluster.leader_index() + 1) % 3]
     path, parts = file_of(member).path, []
     good = path.read_bytes()
@@ -236,7 +238,7 @@ def test_a_copy_does_not_get_a_damaged_page_and_has_it_mended(cluster, caplog):
     wait_until(lambda: "has repaired" in caplog.text, 30)
 
 
-def test_a_waiting_member_gives_no_damaged_page(cluster):
+def test_member_awaiting_repair_refuses_to_serve_its_damaged_page(cluster):
     for member in cluster.members:
         member.kill()
     member = cluster.members[0]
@@ -250,7 +252,7 @@ def test_a_waiting_member_gives_no_damaged_page(cluster):
     assert len(b"".join(parts)) == 4 * PAGE
 
 
-def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
+def test_damaged_member_rejoins_as_new_if_its_peers_are_plain_libdqlite(caplog):
     with beside_plain(3, **OPTIONS) as cluster:
         fill(cluster)
         damaged, other, foreign = cluster.members
@@ -270,7 +272,7 @@ def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
 
 
 @pytest.mark.release
-def test_an_application_comes_back(tmp_path, caplog):
+def test_app_with_a_damaged_page_recovers_and_is_a_voter_again(tmp_path, caplog):
     with ExitStack() as stack:
         hosts = Hosts(3, tmp_path, stack, kept_log=1 << 20, **PATIENT)
         apps = hosts.start()

@@ -24,7 +24,7 @@ KNOWS_IDLE = 1 << 59
 WINDOW, FEW, MANY = 0.5, 9, 14
 
 
-def test_heartbeats_slow_down_only_for_a_follower_that_knows_of_it():
+def test_idle_heartbeats_slow_down_only_for_followers_that_support_it():
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         (leader,) = stack.enter_context(LocalCluster(1)).addresses

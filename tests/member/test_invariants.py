@@ -51,7 +51,9 @@ def commit_damage(raw, invariant):
 
 @pytest.mark.crashes
 @pytest.mark.parametrize("invariant", BREAKS)
-def test_it_ends_the_member_which_starts_again_without_the_commit(member, database, invariant):
+def test_broken_invariant_crashes_the_member_before_the_commit_is_stored(
+    member, database, invariant
+):
     with RawClient(member.address, database) as raw:
         raw.execute("CREATE TABLE t AS SELECT 'kept' AS a")
         raw.execute("BEGIN")

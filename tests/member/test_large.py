@@ -119,7 +119,7 @@ def interrupted(make_node):
 
 
 @pytest.mark.release
-def test_the_base_follows_without_another_write(make_node):
+def test_big_commit_reaches_the_database_files_without_a_further_write(make_node):
     """The transaction ends in the open segment. Log and overflow shrink again."""
     with make_node(kept_log=KEPT, cache_size=MIB) as member, opened(member.address) as connection:
         fill(connection, 8000)
@@ -134,7 +134,7 @@ def overflow(member):
         return client.health().members[0].cache.overflow
 
 
-def test_a_start_in_the_middle(interrupted, make_node):
+def test_startup_discards_a_partly_logged_transaction(interrupted, make_node):
     """The transaction is abandoned, and the base gets past it although nobody writes."""
     member, last = interrupted
     with make_node(kept_log=KEPT, node_id=None) as again:
@@ -146,7 +146,7 @@ def test_a_start_in_the_middle(interrupted, make_node):
             assert connection.execute(LOOK).fetchone() == (1, 1, 6000)
 
 
-def test_a_start_that_is_killed_leaves_no_snapshot_that_counts(interrupted, make_node, tmp_path):
+def test_snapshot_left_by_a_killed_startup_is_ignored(interrupted, make_node, tmp_path):
     """It stands for entries that the files do not have."""
     member, _ = interrupted
     with Base(member.data_dir).as_snapshot():
@@ -158,7 +158,7 @@ def test_a_start_that_is_killed_leaves_no_snapshot_that_counts(interrupted, make
         assert connection.execute(LOOK).fetchone() == (0, 0, 6000)
 
 
-def test_a_recovery_in_the_middle(interrupted, make_node):
+def test_recovery_discards_a_partly_logged_transaction(interrupted, make_node):
     member, _ = interrupted
     with Recovery([member.data_dir], lambda _line: None) as recovery:
         recovery.carry_out(recovery.prepare())
@@ -167,7 +167,7 @@ def test_a_recovery_in_the_middle(interrupted, make_node):
         connection.execute(CHANGE)
 
 
-def test_a_start_completes_what_it_has_begun_with(make_node):
+def test_startup_restores_a_chunked_transaction_from_the_log(make_node):
     """The parts come from the segments, and the last ones from libdqlite's log."""
     with make_node(kept_log=64 * MIB) as member, opened(member.address) as connection:
         fill(connection, 6000)
@@ -178,7 +178,7 @@ def test_a_start_completes_what_it_has_begun_with(make_node):
 
 
 @pytest.mark.release
-def test_a_start_does_not_load_the_log(make_node):
+def test_startup_does_not_load_the_log_into_memory(make_node):
     """Neither a transaction that is incomplete there, nor what is kept for other members."""
     small = {"kept_log": KEPT, "cache_size": MIB}
     with make_node(kept_log=256 * MIB) as member, opened(member.address) as connection:
@@ -193,7 +193,7 @@ def test_a_start_does_not_load_the_log(make_node):
         assert connection.execute(LOOK).fetchone() == (0, 0, 40_000)
 
 
-def test_backups_from_the_files_while_they_are_committed(make_node, monkeypatch, tmp_path):
+def test_backups_during_large_commits_are_consistent(make_node, monkeypatch, tmp_path):
     """The first one is of a database that only the log has."""
     monkeypatch.setattr(dump_module, "_LARGE", 0)
     monkeypatch.setattr(dump_module, "_Download", None)
@@ -225,7 +225,7 @@ def test_backups_from_the_files_while_they_are_committed(make_node, monkeypatch,
             writer.join()
 
 
-def test_a_member_gets_from_the_disk_what_the_leader_has_forgotten(caplog):
+def test_lagging_member_catches_up_from_the_on_disk_log_without_a_full_copy(caplog):
     """It has missed more than `kept_log`, which is all that the leader has in memory."""
     caplog.set_level(logging.INFO, "dqlite_node")
     with (
@@ -246,7 +246,7 @@ def test_a_member_gets_from_the_disk_what_the_leader_has_forgotten(caplog):
 
 
 @pytest.mark.release
-def test_a_member_joins_while_they_are_committed(make_node):
+def test_member_can_join_during_large_commits(make_node):
     stop = threading.Event()
 
     def write(address):
@@ -268,7 +268,7 @@ def test_a_member_joins_while_they_are_committed(make_node):
         assert replicas_agree([*cluster.addresses, joiner.address], "app")
 
 
-def test_large_transactions_of_several_databases_go_in_the_order_of_their_commits(interposer):
+def test_large_transactions_of_several_databases_are_logged_in_commit_order(interposer):
     names = ["first", "second", "third", "fourth"]
     with LocalCluster(1, launcher=interposer.launcher) as cluster, ExitStack() as stack:
         (member,) = cluster.members

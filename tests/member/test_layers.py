@@ -62,7 +62,7 @@ def test_no_file_uses_a_higher_layer(uses):
 
 
 @pytest.mark.slow
-def test_no_file_needs_a_workaround(uses):
+def test_no_c_file_depends_on_the_workarounds_layer(uses):
     assert [name for _, name, home in uses if home.parent.name == "workarounds"] == []
 
 
@@ -76,7 +76,7 @@ def test_only_the_startup_and_their_own_layer_use_callbacks(uses):
     assert users == {"server/startup.c"}
 
 
-def test_the_page_names_each_callback_and_the_startup_sets_it():
+def test_each_callback_is_listed_in_the_readme_and_set_at_startup():
     headers = "".join(path.read_text(encoding="utf-8") for path in MEMBER.rglob("*.h"))
     startup = (MEMBER / "server/startup.c").read_text(encoding="utf-8")
     declared = {
@@ -112,7 +112,7 @@ def test_headers_are_short():
     assert {name: lines for name, lines in sizes.items() if lines > MAX_HEADER_LINES} == {}
 
 
-def test_the_pages_list_each_file_and_name_no_other():
+def test_readmes_list_exactly_the_existing_c_files():
     sections = dict(re.findall(r"^### ([a-z]+)\n(.*?)(?=^##)", PAGE, re.M | re.S))
     sections["store"] = (MEMBER / "store/README.md").read_text(encoding="utf-8")
     unlisted = [

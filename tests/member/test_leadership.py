@@ -85,7 +85,7 @@ def copies(cluster, database):
 
 
 @pytest.mark.usefixtures("table")
-def test_a_busy_leader_that_stands_still_is_no_leader_when_it_goes_on(victims, database):
+def test_freezing_a_busy_leader_loses_no_acknowledged_write(victims, database):
     with writers(victims, database) as acknowledged:
         for _ in range(ROUNDS):
             time.sleep(0.3)
@@ -102,7 +102,7 @@ def test_a_busy_leader_that_stands_still_is_no_leader_when_it_goes_on(victims, d
 
 
 @pytest.mark.crashes
-def test_a_disk_that_fails_under_a_busy_leader(database):
+def test_disk_failure_under_a_busy_leader_crashes_no_member(database):
     """The others may have what it cannot write, which is committed then."""
     names = [f"{database}{number}" for number in range(WRITERS)]  # or writers wait for each other
     with LocalCluster(3, restart=9) as cluster:

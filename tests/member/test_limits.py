@@ -55,7 +55,7 @@ def test_a_client_that_goes_away_leaves_no_lock(raw, connect, sql, begin):
             client.read_part([])
 
 
-def test_abandoned_statements_do_not_use_up_the_member(raw, connect, victim):
+def test_statements_of_disconnected_clients_stop_using_cpu(raw, connect, victim):
     for _ in range(6):
         with closing(connect()) as client:
             client.send(Request.QUERY_SQL, 0, ENDLESS, ())
@@ -126,7 +126,7 @@ def test_interrupt_does_not_end_a_write(raw):
     assert raw.query("SELECT count(*) FROM t") == [(len(found) + 1,)]
 
 
-def test_a_new_leader_does_not_wait_for_a_client_that_reads_no_further(cluster, database):
+def test_unread_result_does_not_block_writes_after_leadership_changes(cluster, database):
     """A member that no longer leads ends the statement, else it could apply nothing more."""
     first = cluster.leader_index()
     second = (first + 1) % 3
@@ -162,7 +162,7 @@ def test_a_member_that_no_longer_leads_ends_long_statements(cluster, database, s
 
 @pytest.mark.release
 @pytest.mark.parametrize("verb", ["", "INSERT INTO t"])
-def test_a_member_steps_down_within_one_long_step_of_a_statement(
+def test_leader_steps_down_during_a_blocked_statement_which_has_no_effect(
     build_extension, database, tmp_path, verb
 ):
     """It follows and leads again meanwhile, and the statement has no effect."""
@@ -196,7 +196,7 @@ def strict():
         yield cluster.addresses[0]
 
 
-def test_the_limit_for_a_statement(strict, database):
+def test_statement_timeout_ends_a_query_and_the_connection_stays_usable(strict, database):
     with RawClient(strict, database) as client:
         with pytest.raises(Refused) as caught:
             client.query(ENDLESS)
@@ -204,7 +204,7 @@ def test_the_limit_for_a_statement(strict, database):
         assert client.query("SELECT 1") == [(1,)]
 
 
-def test_the_limit_spares_a_statement_that_was_committed(database):
+def test_statement_timeout_that_expires_after_the_commit_does_no_harm(database):
     """SQLite looks at the clock every 1000 steps: for one of these numbers after the COMMIT."""
     with (
         LocalCluster(1, statement_timeout=0.01) as cluster,
@@ -219,7 +219,7 @@ def test_the_limit_spares_a_statement_that_was_committed(database):
             assert answer.kind == Response.RESULT or decode_failure(answer.body)[0] == ENDED
 
 
-def test_the_limit_does_not_count_the_time_of_a_slow_reader(strict, database):
+def test_statement_timeout_does_not_count_waiting_for_a_slow_reader(strict, database):
     with RawClient(strict, database) as client:
         client.send(Request.QUERY_SQL, 0, LARGE, ())
         found = []
@@ -237,7 +237,7 @@ def consume(client):
 
 
 @pytest.mark.parametrize("rows", ["", LARGE], ids=["idle", "unread rows"])
-def test_the_limit_for_an_idle_transaction(strict, database, rows):
+def test_idle_transaction_timeout_disconnects_the_client_and_frees_the_lock(strict, database, rows):
     with (
         RawClient(strict, database) as client,
         RawClient(strict, database, patience=60_000) as other,

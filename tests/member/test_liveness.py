@@ -73,7 +73,7 @@ def site(request, tmp_path):
 
 
 @pytest.mark.root
-def test_a_client_without_power_loses_its_locks(site):
+def test_client_that_vanishes_in_a_power_cut_loses_its_locks(site):
     """One is idle, for one an answer is under way, and one is in the middle of a large result."""
     with site.losing_power():
         idle, asking, reading = (site.connect(name) for name in ("idle", "asking", "reading"))
@@ -106,7 +106,7 @@ def test_a_client_that_pauses_keeps_its_connection(site):
 
 @pytest.mark.release
 @pytest.mark.root
-def test_a_member_that_does_not_read_keeps_its_connections(site):
+def test_clients_stay_connected_to_a_paused_member_with_full_socket_buffers(site):
     connections = [site.connect(driver, driver, autocommit=True) for driver in ("sync", "aio")]
     for each in connections:
         each.execute("CREATE TABLE t (a)")
@@ -127,7 +127,7 @@ def test_a_member_that_does_not_read_keeps_its_connections(site):
 
 @pytest.mark.release
 @pytest.mark.root
-def test_after_a_firewall_has_forgotten_them(site):
+def test_after_a_firewall_drop_reads_are_retried_and_writes_raise_commit_unknown(site):
     """Reads are repeated, also if `timeout` is the shorter limit; these writes are not."""
     drivers = ("sync", "aio")
     readers = [site.connect("a", driver) for driver in drivers]
@@ -150,7 +150,7 @@ def is_all_acknowledged():
 
 @pytest.mark.release
 @pytest.mark.root
-def test_a_member_that_vanishes_during_a_long_statement(site):
+def test_client_detects_a_member_that_vanishes_during_a_long_statement(site):
     """The request was acknowledged, so only keep-alive probes can tell."""
     connections = [site.connect("a", driver) for driver in ("sync", "aio")]
     for each in connections:

@@ -71,7 +71,7 @@ def source():
         yield Source(cluster.members[0], client, connection)
 
 
-def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
+def test_log_lease_outlasts_other_leases_and_is_released_on_an_exception(source):
     with suppress(ZeroDivisionError), log_lease(source.client, source.address):
         source.write(SEGMENT)
         with log_lease(source.client, source.address):
@@ -83,7 +83,7 @@ def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
     wait_until(lambda: source.first_entry > 1, EXPIRY / 2)
 
 
-def test_an_older_client_has_a_loan_without_asking(source):
+def test_older_client_gets_a_log_lease_implicitly_when_it_reads_files(source):
     source.read()
     source.write(SEGMENT)
     with log_lease(source.client, source.address):
@@ -94,7 +94,7 @@ def test_an_older_client_has_a_loan_without_asking(source):
     wait_until(lambda: source.first_entry > 1, EXPIRY / 2)
 
 
-def test_a_reader_that_never_ends_holds_a_limited_log(source):
+def test_lease_that_is_never_released_retains_a_bounded_amount_of_log(source):
     source.write(LEASE_FACTOR + 2 * SEGMENT)
     source.wait_for_step()
     size = sum(each.weight for each in closed_segments(source.directory))
@@ -106,7 +106,7 @@ def test_a_reader_that_never_ends_holds_a_limited_log(source):
     [(0, 5, 3), (0, 4, 2), (2**60, 5, None)],
     ids=["room", "the base lags", "full disk"],
 )
-def test_the_limit_grows_with_the_databases_and_needs_room(
+def test_log_retention_limit_depends_on_database_size_and_free_disk_space(
     tmp_path, monkeypatch, min_free, saved, held
 ):
     (tmp_path / "base").mkdir()

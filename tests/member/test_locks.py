@@ -61,7 +61,7 @@ def test_a_waiter_that_does_not_ask_again_loses_its_place(raw, connect):
     assert ask(patient, ACQUIRE, ms=FOREVER)
 
 
-def test_a_client_has_one_place_and_can_give_it_up(raw, connect):
+def test_client_queues_for_one_lock_at_a_time_and_can_leave_the_queue(raw, connect):
     waiter = connect()
     for name in "ab":
         assert ask(raw, ACQUIRE, name)
@@ -72,7 +72,7 @@ def test_a_client_has_one_place_and_can_give_it_up(raw, connect):
     assert [claim["granted"] for claim in claims(raw)] == [True, True]
 
 
-def test_the_next_holder_sees_a_commit_that_was_under_way(raw, connect):
+def test_lock_passes_on_only_after_the_previous_holders_commit_has_settled(raw, connect):
     for number in range(20):
         holder = connect()
         assert ask(holder, ACQUIRE, ms=FOREVER)
@@ -118,7 +118,7 @@ def test_a_lock_needs_an_open_database(victim):
         ask(client, ACQUIRE)
 
 
-def test_a_member_stops_while_clients_hold_and_wait(database):
+def test_member_stops_while_clients_hold_and_wait_for_locks(database):
     with LocalCluster(1) as cluster, ExitStack() as stack:
         holder, waiter, queued = (
             stack.enter_context(RawClient(cluster.addresses[0], database)) for _ in range(3)
@@ -132,7 +132,7 @@ def test_a_member_stops_while_clients_hold_and_wait(database):
             waiter.read()
 
 
-def test_a_leader_without_a_majority_grants_nothing(victims, database):
+def test_leader_without_a_quorum_grants_no_lock(victims, database):
     leader = victims.leader_index()
     with RawClient(victims.addresses[leader], database) as client:
         for follower in {0, 1, 2} - {leader}:
@@ -142,7 +142,7 @@ def test_a_leader_without_a_majority_grants_nothing(victims, database):
         assert caught.value.code in DEPOSED
 
 
-def test_a_leader_that_was_frozen_serves_no_holder(victims, database):
+def test_leader_deposed_while_frozen_refuses_lock_requests_and_holders_reads(victims, database):
     """The requests are in its sockets before it hears of its successor."""
     leader = victims.leader_index()
     with ExitStack() as stack:

@@ -27,7 +27,7 @@ def member():
         yield cluster.members[0]
 
 
-def test_long_statements_are_not_kept(member, database):
+def test_long_statements_are_not_kept_in_the_statement_cache(member, database):
     with RawClient(member.address, database) as client:
         client.execute("CREATE TABLE t (a, b, c)")
         client.execute("BEGIN")
@@ -50,14 +50,14 @@ def test_statements_of_many_rows_are_kept_up_to_a_size(member, database):
         assert peak_memory(member.pid) < 100
 
 
-def test_a_regular_expression_that_needs_much_memory(member, database):
+def test_regular_expression_that_needs_too_much_memory_is_refused(member, database):
     with RawClient(member.address, database) as client:
         with pytest.raises(Refused):
             client.query("SELECT ? REGEXP ?", "a" * 300_000, "(?:a|b)*[cd]" + "()" * 500)
         assert peak_memory(member.pid) < 300
 
 
-def test_connections_do_not_each_keep_their_pages(member, database):
+def test_connections_do_not_each_keep_a_full_page_cache(member, database):
     """SQLite would keep 2 MB for each."""
     with ExitStack() as stack:
         clients = [stack.enter_context(RawClient(member.address, database)) for _ in range(100)]
@@ -115,7 +115,7 @@ def small(build_extension):
     ],
     ids=["value", "aggregate", "sort", "temporary table", "expansion", "compiled"],
 )
-def test_the_memory_of_a_statement(small, database, sql):
+def test_statement_that_exceeds_statement_memory_fails(small, database, sql):
     with closing(connect(small.address, database, autocommit=True)) as db:
         db.executescript("PRAGMA temp_store = memory; CREATE TABLE t (a)")
         with pytest.raises(OperationalError, match=r"32 MiB of memory.*statement_memory"):
@@ -124,14 +124,14 @@ def test_the_memory_of_a_statement(small, database, sql):
         assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
-def test_the_memory_of_a_read_of_the_copy(small, database):
+def test_statement_memory_applies_to_replica_reads(small, database):
     with RawClient(small.address, database) as client:
         client.execute("CREATE TABLE t (a)")
         with pytest.raises(Refused, match="statement_memory"):
             client.read_copy(database, "SELECT randomblob(?)", 33 * MIB, kind=Request.LONG_READ)
 
 
-def test_the_changes_of_a_transaction_do_not_count(small, database):
+def test_uncommitted_changes_do_not_count_towards_statement_memory(small, database):
     with closing(connect(small.address, database)) as db:
         db.executescript("CREATE TABLE t (a)")
         db.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 40", (MIB,))
@@ -139,7 +139,7 @@ def test_the_changes_of_a_transaction_do_not_count(small, database):
 
 
 @pytest.mark.parametrize("size", [MIB, 1000])
-def test_the_memory_of_a_transaction_of_small_statements(small, database, size):
+def test_in_memory_temp_table_counts_towards_statement_memory(small, database, size):
     with closing(connect(small.address, database)) as db:
         db.executescript("PRAGMA temp_store = memory; CREATE TEMP TABLE t (a)")
         with pytest.raises(OperationalError, match="what its connection holds"):
@@ -148,7 +148,7 @@ def test_the_memory_of_a_transaction_of_small_statements(small, database, size):
         assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
-def test_the_driver_knows_of_a_transaction_that_lack_of_memory_has_ended(small, database):
+def test_driver_notices_the_rollback_after_an_out_of_memory_error(small, database):
     with closing(connect(small.address, database)) as db:
         db.executescript("CREATE TABLE t (a)")
         db.execute("INSERT INTO t VALUES (1)")
@@ -158,7 +158,7 @@ def test_the_driver_knows_of_a_transaction_that_lack_of_memory_has_ended(small, 
         assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
-def test_rows_that_lack_memory_leave_no_transaction_open(small, database):
+def test_batch_that_runs_out_of_memory_leaves_no_transaction_open(small, database):
     """Later writes would be acknowledged, and never committed."""
     with RawClient(small.address, database) as client, RawClient(small.address, database) as other:
         client.execute("CREATE TABLE t (a)")
@@ -168,7 +168,7 @@ def test_rows_that_lack_memory_leave_no_transaction_open(small, database):
         assert other.query("SELECT count(*) FROM t WHERE a = 'later'") == [(1,)]
 
 
-def test_a_text_that_lacks_memory_while_it_is_sent(small, database):
+def test_out_of_memory_while_sending_text_fails_only_the_statement(small, database):
     """SQLite copies it to add a NUL. The first column fills a part of the result."""
     with RawClient(small.address, database) as client:
         sql = "SELECT randomblob(99999), CAST(randomblob(?) AS TEXT)"
@@ -179,7 +179,7 @@ def test_a_text_that_lacks_memory_while_it_is_sent(small, database):
 
 
 @pytest.mark.parametrize("rows", [1, 3000], ids=["number", "size"])
-def test_statements_that_are_never_given_back(small, database, rows):
+def test_unfinalized_prepared_statements_are_limited_in_number_and_memory(small, database, rows):
     sql = SELECTS["values"](rows, "SELECT 1 AS x")
     with RawClient(small.address, database) as client:
         with pytest.raises(Refused, match="10000 prepared" if rows == 1 else "statement_memory"):
@@ -188,7 +188,7 @@ def test_statements_that_are_never_given_back(small, database, rows):
 
 
 @pytest.mark.parametrize("sql", ["SELECT length(?)", "INSERT INTO t VALUES (?)"])
-def test_a_request_that_is_larger_than_that_memory(small, database, sql):
+def test_request_larger_than_statement_memory_is_refused(small, database, sql):
     with closing(connect(small.address, database)) as db:
         db.executescript("CREATE TABLE t (a)")
         db.execute("INSERT INTO t VALUES (1)")
@@ -214,7 +214,7 @@ def test_all_statements_together_leave_the_member_a_reserve(database):
         client.execute("CREATE TABLE t (a)")
 
 
-def test_the_length_of_a_value(raw):
+def test_values_are_limited_to_a_billion_bytes(raw):
     with pytest.raises(Refused, match=r"too big.*1000000000 bytes") as caught:
         raw.query("SELECT zeroblob(?)", 10**9 + 1)
     assert caught.value.code == TOO_BIG
@@ -240,7 +240,7 @@ def test_the_memory_of_an_abandoned_transaction_comes_back(database, kind):
 
 
 @pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-def test_a_function_that_takes_a_refusal_of_memory_for_null(small, database, begin):
+def test_statement_fails_even_if_a_function_swallows_an_out_of_memory_error(small, database, begin):
     with RawClient(small.address, database) as client:
         client.execute("CREATE TABLE t (a)")
         with pytest.raises(Refused, match="statement_memory"):

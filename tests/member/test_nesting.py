@@ -71,7 +71,9 @@ def statements(rule, n):
 @pytest.mark.parametrize(
     ("rule", "works", "fails", "error"), LIMITS, ids=[row[0] for row in LIMITS]
 )
-def test_a_limit(member, database, rule, works, fails, error):
+def test_nesting_works_up_to_its_documented_limit_and_fails_cleanly_beyond(
+    member, database, rule, works, fails, error
+):
     with closing(dqlite_dbapi.connect(member.address, database, timeout=90)) as db:
         db.executescript(";".join(TABLES))
         db.executescript(f"BEGIN; {';'.join(statements(rule, works))}; ROLLBACK")
@@ -86,7 +88,7 @@ def test_a_limit(member, database, rule, works, fails, error):
 
 
 @pytest.mark.parametrize("place", ["CREATE VIEW v AS {}", TRIGGER])
-def test_a_deep_expression_is_never_stored(raw, place):
+def test_view_or_trigger_with_a_too_deep_expression_is_refused(raw, place):
     with pytest.raises(Refused, match="maximum depth 1000"):
         raw.execute(place.format(*statements("collations", 500_000)))
 
@@ -101,7 +103,7 @@ def test_a_deep_expression_is_never_stored(raw, place):
     ],
     ids=["alternatives", "branches", "list", "text"],
 )
-def test_what_is_only_wide_is_not_too_deep(raw, wide):
+def test_wide_but_shallow_expression_is_accepted(raw, wide):
     assert raw.query(f"SELECT ({wide}) IS NULL OR 1 AS x FROM t") == [(1,)]
 
 
@@ -113,7 +115,7 @@ def test_a_refusal_leaves_the_transaction_open(raw):
     assert raw.query("SELECT a FROM t") == [("kept",)]
 
 
-def test_a_kept_statement_whose_view_has_become_too_deep(raw, connect, database):
+def test_kept_statement_fails_once_its_view_is_nested_too_deeply(raw, connect, database):
     """SQLite compiles it again while it runs."""
     raw.execute("CREATE VIEW v AS SELECT 1 AS x")
     for _ in range(8):

@@ -95,7 +95,7 @@ def faults_of_files(folder):
         yield from faults_in("log" if is_log else path.relative_to(folder.parent), reader)
 
 
-def test_the_allocator_fills_memory():
+def test_debug_allocator_fills_new_memory_with_a_marker():
     """Otherwise the next test would prove little."""
     program = (
         "from ctypes import *; malloc = CDLL(None).malloc; malloc.restype = c_void_p;"
@@ -120,7 +120,7 @@ def test_no_old_memory_is_sent_or_written(tmp_path, secret):
     assert not faults, "\n".join(sorted(faults))
 
 
-def test_the_write_buffer_of_the_log_is_reused(tmp_path):
+def test_reused_log_write_buffer_puts_no_stale_bytes_on_disk(tmp_path):
     """The headers of many entries take the place of a large entry."""
     with (
         reserve_port() as own,

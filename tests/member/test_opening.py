@@ -26,14 +26,14 @@ def create_many(address, client):
                 assert raw.query("SELECT count(*) FROM sqlite_schema WHERE name = ?", "t") == [(0,)]
 
 
-def test_many_clients_create_databases(monkeypatch):
+def test_concurrent_database_creation_does_not_crash_the_member(monkeypatch):
     monkeypatch.setenv("MALLOC_PERTURB_", "165")  # so that memory which was freed is overwritten
     with LocalCluster(1) as cluster, ThreadPoolExecutor(CLIENTS) as pool:
         list(pool.map(create_many, cluster.addresses * CLIENTS, range(CLIENTS)))
         assert cluster.members[0].crash is None
 
 
-def test_similar_names_stay_apart(victim, database):
+def test_databases_with_similar_names_stay_separate(victim, database):
     """Also while databases come and go."""
     draw = random.Random(53)
     ends = ["", "-", "-w", "-wa", "-wall", "-wal-", "-journal2", " ", "a", "a-", "é", "\x01", "~"]

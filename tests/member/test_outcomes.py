@@ -68,18 +68,20 @@ def count(writers):
         ("BEGIN IMMEDIATE; PRAGMA delete_database", "COMMIT", EXEC),
     ],
 )
-def test_the_receipt_has_the_answer_that_was_sent(writers, client, before, sql, kind):
+def test_outcome_lookup_returns_the_original_response_of_a_write(
+    writers, client, before, sql, kind
+):
     client.raw.execute(before)
     answer = client.write(sql, kind=kind)
     assert client.outcome(writers.open()) == answer
 
 
-def test_many_rows(writers, client):
+def test_outcome_lookup_returns_the_original_response_of_a_batch(writers, client):
     answer = client.write(ADD, 5, 6, 7, kind=MANY, rows=3)
     assert client.outcome(writers.plain) == answer
 
 
-def test_only_the_last_receipt_stays_and_numbers_wrap_around(writers, client):
+def test_only_the_last_outcome_is_stored_and_request_numbers_wrap_around(writers, client):
     for _ in range(10):  # statements run in the event loop after five uses
         client.serial += 20_000
         answer = client.write(f"{INSERT} RETURNING v", kind=QUERY)
@@ -89,7 +91,7 @@ def test_only_the_last_receipt_stays_and_numbers_wrap_around(writers, client):
 
 
 @pytest.mark.parametrize(("rows", "status"), [(126, APPLIED), (127, TOO_LARGE), (2050, TOO_LARGE)])
-def test_an_answer_above_2_kb_is_dropped(writers, client, rows, status):
+def test_outcome_omits_a_response_above_2_kb(writers, client, rows, status):
     """2,050 rows have two chunks, and the last one is small."""
     client.send(FILL, rows, kind=QUERY)
     while client.raw.read_part([]):
@@ -106,13 +108,15 @@ def test_an_answer_above_2_kb_is_dropped(writers, client, rows, status):
         (f"{INSERT}; nonsense", EXEC, PARTLY, 1),
     ],
 )
-def test_a_request_that_fails(writers, client, sql, kind, status, rows):
+def test_outcome_of_a_failed_request_matches_the_rows_that_were_stored(
+    writers, client, sql, kind, status, rows
+):
     client.send(sql, kind=kind)
     assert client.raw.receive().kind == 0
     assert (client.outcome(writers.plain), count(writers)) == (Outcome(status), rows)
 
 
-def test_the_commit_of_a_parked_transaction(writers, client):
+def test_commit_of_a_parked_transaction_has_a_recorded_outcome(writers, client):
     client.raw.execute(BEGIN)
     client.raw.execute(ADD, 1)
     writers.park()
@@ -130,7 +134,7 @@ def wait_for_row(writers, client):
     return holder
 
 
-def test_a_request_that_runs_again_keeps_its_number(writers, client):
+def test_commit_has_a_recorded_outcome_after_a_statement_waited_for_a_row(writers, client):
     wait_for_row(writers, client).execute("COMMIT")
     client.raw.read()
     assert client.write("COMMIT") == client.outcome(writers.plain)
@@ -139,7 +143,7 @@ def test_a_request_that_runs_again_keeps_its_number(writers, client):
 # -- a connection that is still open
 
 
-def test_a_commit_that_arrives_after_the_question_is_not_applied(writers, client):
+def test_commit_that_arrives_after_its_outcome_lookup_is_not_applied(writers, client):
     client.raw.execute(BEGIN)
     client.raw.execute(ADD, 1)
     writers.park()
@@ -149,13 +153,13 @@ def test_a_commit_that_arrives_after_the_question_is_not_applied(writers, client
     assert count(writers) == 0
 
 
-def test_a_running_statement_is_ended(writers, client):
+def test_outcome_lookup_aborts_a_running_statement(writers, client):
     client.send(f"{NUMBERS} INSERT INTO t (v) SELECT max(i) FROM n", -1)
     wait_until(lambda: "max(i)" in writers.ask_member("SELECT dqlite_statements()"))
     assert (client.outcome(writers.plain).status, count(writers)) == (NOT_APPLIED, 0)
 
 
-def test_requests_that_wait_for_the_write_lock_or_are_unread(writers, client):
+def test_outcome_lookup_discards_queued_writes_and_reports_not_applied(writers, client):
     writers.plain.execute("BEGIN IMMEDIATE")
     for _ in range(3):
         client.send(INSERT)
@@ -165,21 +169,21 @@ def test_requests_that_wait_for_the_write_lock_or_are_unread(writers, client):
     assert count(writers) == 0
 
 
-def test_a_request_that_waits_for_a_row(writers, client):
+def test_outcome_lookup_aborts_a_write_that_waits_for_a_row(writers, client):
     holder = wait_for_row(writers, client)
     assert client.outcome(writers.plain).status == NOT_APPLIED
     holder.execute("COMMIT")
     assert writers.plain.query("SELECT n FROM counter") == [(1,)]
 
 
-def test_a_result_that_is_not_read(writers, client):
+def test_outcome_of_a_write_with_an_unread_result_matches_the_stored_rows(writers, client):
     client.send(f"{FILL}, zeroblob(10000)", 2000, kind=QUERY)
     assert client.raw.read_part([])
     found = client.outcome(writers.plain).status, count(writers)
     assert found in {(NOT_APPLIED, 0), (TOO_LARGE, 2000)}
 
 
-def test_questions_that_race_with_writes(writers):
+def test_outcome_lookups_that_race_with_writes_match_the_stored_rows(writers):
     applied = []
     for number in range(60):
         client = Enrolled(writers.open())
@@ -194,7 +198,9 @@ def test_questions_that_race_with_writes(writers):
 
 
 @pytest.mark.parametrize("function", ["dqlite_terminate", "dqlite_disconnect"])
-def test_a_connection_that_an_operator_has_closed(writers, client, function):
+def test_terminated_connection_keeps_its_last_outcome_and_reports_termination(
+    writers, client, function
+):
     answer = client.write(INSERT)
     [(session,)] = client.raw.query("SELECT dqlite_session()")
     target = session if function == "dqlite_terminate" else writers.database
@@ -206,7 +212,7 @@ def test_a_connection_that_an_operator_has_closed(writers, client, function):
 # -- wrong requests
 
 
-def test_neither_another_database_nor_the_connection_itself_can_ask(writers, client):
+def test_outcome_is_unknown_if_asked_from_another_database_or_the_same_session(writers, client):
     client.write(INSERT)
     with RawClient(writers.address, "another") as other:
         assert client.ask(other) == client.ask(client.raw) == Outcome(UNKNOWN)
@@ -214,14 +220,14 @@ def test_neither_another_database_nor_the_connection_itself_can_ask(writers, cli
         assert client.ask(other) == client.ask(other, 1) == Outcome(UNKNOWN)
 
 
-def test_a_damaged_enrolment_proves_nothing(writers, client):
+def test_outcome_is_unknown_for_a_corrupted_enrolment_token(writers, client):
     good = client.enrolment
     changed = [good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in range(len(good))]
     for client.enrolment in (*changed, b"", good[:-8], good + bytes(8), bytes(len(good))):
         assert client.ask(writers.plain, 1) == Outcome(UNKNOWN)
 
 
-def test_a_request_that_cannot_get_a_receipt_does_not_run(writers, client):
+def test_wrongly_numbered_request_is_refused_and_does_not_run(writers, client):
     client.write("SELECT 1")
     for raw, kind, serial, text in [
         (writers.plain, EXEC, 1, "has not enrolled"),
@@ -234,7 +240,7 @@ def test_a_request_that_cannot_get_a_receipt_does_not_run(writers, client):
     assert count(writers) == 0
 
 
-def test_both_requests_need_an_open_database(writers, client):
+def test_enrol_and_outcome_requests_need_an_open_database(writers, client):
     with RawClient(writers.address) as raw:
         for send in (Enrolled, client.ask):
             with pytest.raises(Refused, match="no database opened"):

@@ -10,7 +10,7 @@ ROOT = HERE.parents[1]
 PAGE = ROOT / "docs" / "reference" / "hazards.md"
 
 
-def test_each_row_has_its_tests():
+def test_each_row_of_the_hazards_table_names_existing_tests():
     cells = re.findall(r"^\| .* \| ([^|]+) \|$", PAGE.read_text(encoding="utf-8"), re.M)
     named = [re.findall(r"`(test_\w+)`", cell) for cell in cells if cell != "test"]
     tests = {
@@ -24,7 +24,7 @@ def test_each_row_has_its_tests():
     assert not {name for names in named for name in names} - tests
 
 
-def test_each_replaced_function_is_listed():
+def test_readme_lists_each_wrapped_c_function():
     page = (ROOT / "native" / "member" / "README.md").read_text(encoding="utf-8")
     listed = {
         f"{folder}/{file}": set(re.findall(r"`(\w+)`", names))
@@ -41,7 +41,7 @@ def test_each_replaced_function_is_listed():
     assert listed == {file: names for file, names in defined.items() if names}
 
 
-def test_each_mend_says_when_it_can_go():
+def test_each_libdqlite_workaround_names_an_existing_test_file():
     """By a test that is there."""
     sources = ROOT / "native" / "member"
     others = ("replication/leadership.c", "replication/replication.c", "statements/buffer.c")

@@ -42,7 +42,9 @@ def create(addresses, name):
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_clients_take_all_connections(has_tls, certificates):
+def test_cluster_keeps_working_and_warns_when_clients_reach_the_connection_limit(
+    has_tls, certificates
+):
     """Those that were there go on, members find each other, and operators see what is wrong."""
     options = certificates.options("client") if has_tls else {}
     tls = {"tls": certificates.member()} if has_tls else {}
@@ -78,7 +80,7 @@ def test_clients_take_all_connections(has_tls, certificates):
             connect(cluster.addresses, "app", **options).close()
 
 
-def test_connections_of_one_address(certificates):
+def test_tls_connections_are_limited_per_client_address(certificates):
     options = certificates.options("client")
     with LocalCluster(1, tls=certificates.member(connections=3)) as cluster, ExitStack() as stack:
         held, error = fill(stack, cluster.addresses, **options)
@@ -90,7 +92,7 @@ def test_connections_of_one_address(certificates):
             assert client.health(5).is_healthy
 
 
-def test_readers_of_copies_count_as_clients():
+def test_replica_readers_count_towards_the_connection_limit():
     with LocalCluster(1, launcher=FEW) as cluster, ExitStack() as stack:
         create(cluster.addresses, "app")
         held, _ = fill(stack, cluster.addresses)
@@ -104,7 +106,7 @@ def test_readers_of_copies_count_as_clients():
         assert fill(stack, cluster.addresses)[0] == []
 
 
-def test_temporary_files_leave_the_reserve():
+def test_temporary_files_cannot_use_up_the_reserved_file_descriptors():
     with LocalCluster(1, launcher=FEW) as cluster, ExitStack() as stack:
         held, _ = fill(stack, cluster.addresses, autocommit=True)
         refusals = []
@@ -126,7 +128,7 @@ def test_temporary_files_leave_the_reserve():
             assert "nearly all" in health.members[0].trouble
 
 
-def test_the_number_of_databases(monkeypatch):
+def test_database_limit_refuses_new_databases_until_one_is_dropped(monkeypatch):
     monkeypatch.setenv("DQLITE_MOST_DATABASES", str(DATABASES))
     with LocalCluster(1) as cluster, Client(cluster.addresses) as client:
         for number in range(DATABASES - 1):
@@ -144,7 +146,7 @@ def test_the_number_of_databases(monkeypatch):
         create(cluster.addresses, "one more")
 
 
-def test_more_databases_than_file_descriptors():
+def test_member_serves_more_databases_than_it_has_file_descriptors():
     """After the restart they are read from their files, while clients have all connections."""
     names = [f"d{number}" for number in range(150)]
     with LocalCluster(1, launcher=["prlimit", "--nofile=128"]) as cluster, ExitStack() as stack:
@@ -160,7 +162,7 @@ def test_more_databases_than_file_descriptors():
             assert reader.read_copy(name, "SELECT a FROM t", kind=Request.LONG_READ) == [(name,)]
 
 
-def test_a_directory_with_more_databases_than_the_limit(monkeypatch):
+def test_existing_databases_stay_usable_when_they_exceed_the_limit(monkeypatch):
     with LocalCluster(1) as cluster, Client(cluster.addresses) as client:
         for number in range(3):
             create(cluster.addresses, f"d{number}")
@@ -173,7 +175,7 @@ def test_a_directory_with_more_databases_than_the_limit(monkeypatch):
 
 @pytest.mark.crashes
 @pytest.mark.parametrize("lacks", ["file descriptors", "memory"])
-def test_a_member_says_what_it_lacks(patient_cluster, lacks, caplog):
+def test_member_out_of_resources_says_what_it_lacks_in_its_log(patient_cluster, lacks, caplog):
     """Here its limit is lowered while it runs, so that no reserve helps."""
     cluster = patient_cluster
     with closing(connect(cluster.addresses, autocommit=True)) as db:

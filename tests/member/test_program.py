@@ -15,18 +15,18 @@ WRONG = [
 
 
 @pytest.mark.parametrize("value", WRONG, ids=lambda value: value[:20])
-def test_a_wrong_value_is_refused(raw, value):
+def test_invalid_value_of_pragma_dqlite_program_is_refused(raw, value):
     with pytest.raises(Refused, match="dqlite_program needs"):
         raw.execute(f"PRAGMA dqlite_program = '{value}'")
     assert raw.query("SELECT * FROM t") == [(1, "x")]
 
 
-def test_a_connection_has_few_stand_ins(raw):
+def test_connection_can_declare_at_most_200_placeholder_functions(raw):
     with pytest.raises(Refused, match="at most 200"):
         raw.execute(";".join(f"PRAGMA dqlite_program = 'function f{n} 1'" for n in range(300)))
 
 
-def test_a_stand_in_damages_no_index(raw, connect):
+def test_placeholder_collation_cannot_corrupt_an_index(raw, connect):
     raw.execute("INSERT INTO t (a) VALUES ('b'), ('A'), ('b ')")
     for name in ("nocase", "rtrim", "binary"):
         raw.execute(f"CREATE INDEX by_{name} ON t (a COLLATE {name})")

@@ -68,7 +68,7 @@ def scene(patient_cluster, database):
         yield Scene(patient_cluster, database, stack)
 
 
-def test_reads_wait_for_one_of_two_followers(scene):
+def test_linearizable_reads_wait_until_a_quorum_confirms_the_leader(scene):
     readers = [scene.open() for _ in range(20)]
     assert rows(ask(readers[0])) == [(1,)]  # these answers must not count again
     scene.freeze()
@@ -79,7 +79,7 @@ def test_reads_wait_for_one_of_two_followers(scene):
     assert [rows(ask(each)) for each in readers] == [[(1,)]] * 20
 
 
-def test_an_answer_to_an_earlier_probe_does_not_count(scene):
+def test_read_is_not_confirmed_by_replies_to_an_earlier_quorum_check(scene):
     early, late = scene.open(), scene.open()
     scene.freeze()
     assert waits(ask(early))
@@ -99,7 +99,7 @@ def test_an_answer_to_an_earlier_probe_does_not_count(scene):
 
 
 @pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
-def test_each_transaction_waits_once(scene, begin):
+def test_each_transaction_waits_for_only_one_quorum_check(scene, begin):
     reader = scene.open()
     for _ in range(2):
         reader.execute(begin)
@@ -115,7 +115,7 @@ def test_each_transaction_waits_once(scene, begin):
         scene.thaw()
 
 
-def test_a_transaction_that_begins_in_the_request_that_ends_another_waits(scene):
+def test_rollback_and_begin_in_one_request_need_a_new_quorum_check(scene):
     reader = scene.open()
     reader.execute("BEGIN")
     assert rows(ask(reader)) == [(1,)]
@@ -126,7 +126,7 @@ def test_a_transaction_that_begins_in_the_request_that_ends_another_waits(scene)
     assert rows(reader) == [(1,)]
 
 
-def test_a_standby_does_not_count_and_a_sole_voter_needs_nobody(scene):
+def test_standby_cannot_confirm_a_read_and_a_sole_voter_needs_no_confirmation(scene):
     voter, standby = (scene.cluster.members[number] for number in scene.followers)
     reader = scene.open()
     with Client(scene.cluster.addresses) as client:
@@ -140,7 +140,7 @@ def test_a_standby_does_not_count_and_a_sole_voter_needs_nobody(scene):
     assert rows(ask(reader)) == [(1,)]
 
 
-def test_a_replaced_leader_refuses(scene, database):
+def test_deposed_leader_refuses_linearizable_reads(scene, database):
     reader = scene.open()
     scene.freeze()
     others = depose(scene.cluster, scene.leader)
@@ -168,7 +168,7 @@ def test_a_waiting_read_can_be_cancelled(scene):
     assert rows(ask(reader)) == [(1,)]
 
 
-def test_clients_may_leave_while_they_wait(scene):
+def test_waiting_read_completes_after_other_waiting_clients_disconnect(scene):
     readers = [scene.open() for _ in range(3)]
     scene.freeze()
     assert waits(*map(ask, readers))
@@ -189,7 +189,7 @@ def test_a_leader_stops_while_reads_wait(scene):
         rows(reader)
 
 
-def test_a_follower_of_another_program_confirms(database):
+def test_plain_libdqlite_follower_confirms_reads_without_log_writes(database):
     with beside_plain(2) as cluster, ExitStack() as stack:
         scene = Scene(cluster, database, stack)
         reader = scene.open()

@@ -96,7 +96,7 @@ def grow_log(raw, entries=10, size=1):
 # -- a sole voter
 
 
-def test_receipts_come_back_from_the_log(start, open_at):
+def test_commit_receipts_are_restored_from_the_log_at_startup(start, open_at):
     member = start()
     first = Enrolled(open_at(member))  # the log has no transaction yet
     pair = Pair(open_at, member)
@@ -107,7 +107,7 @@ def test_receipts_come_back_from_the_log(start, open_at):
         assert first.outcome(open_at(member), 1).status == NOT_APPLIED
 
 
-def test_a_start_from_the_base_is_a_gap(start, open_at):
+def test_outcomes_older_than_the_retained_log_are_unknown_after_startup(start, open_at):
     member = start(kept_log=MIB)
     early = Pair(open_at, member)
     grow_log(open_at(member), 30, 100_000)
@@ -146,7 +146,9 @@ def assert_another_log(pair, member, open_at):
 
 
 @pytest.mark.parametrize("folder", ["older", pytest.param("empty", marks=pytest.mark.release)])
-def test_an_older_copy_or_a_second_cluster_with_the_same_id(start, open_at, tmp_path, folder):
+def test_older_copy_or_other_cluster_with_the_same_id_reports_unknown_outcomes(
+    start, open_at, tmp_path, folder
+):
     member = start(node_id=1)
     member.stop()
     shutil.copytree(member.data_dir, tmp_path / "older")
@@ -156,7 +158,7 @@ def test_an_older_copy_or_a_second_cluster_with_the_same_id(start, open_at, tmp_
     assert_another_log(pair, start(folder, 1), open_at)
 
 
-def test_a_recovered_cluster(start, open_at):
+def test_outcomes_from_before_a_forced_recovery_are_unknown(start, open_at):
     member = start()
     pair = Pair(open_at, member)
     member.close()
@@ -166,7 +168,7 @@ def test_a_recovered_cluster(start, open_at):
 
 
 @pytest.mark.release
-def test_a_cluster_that_is_restored_from_an_archive(start, open_at, tmp_path):
+def test_outcomes_from_before_a_restore_from_the_archive_are_unknown(start, open_at, tmp_path):
     (archive := tmp_path / "archive").mkdir()
     member = start(archive=archive)
     wait_until(lambda: list(archive.glob("*/*/*")), PATIENCE)
@@ -200,7 +202,9 @@ def receipt(version=1, status=APPLIED, size=0):
         ),
     ],
 )
-def test_what_is_no_receipt_is_a_gap(start, open_at, database, tail, expected):
+def test_malformed_receipt_in_the_log_makes_earlier_outcomes_unknown(
+    start, open_at, database, tail, expected
+):
     member = start()
     pair = Pair(open_at, member)
     open_at(member).execute(INSERT, 1)
@@ -262,7 +266,9 @@ def send_without_quorum(open_at, members, count):
 
 
 @pytest.mark.sanitizer
-def test_commits_under_way_are_pending_and_all_members_get_their_receipts(three, members, open_at):
+def test_commits_are_pending_without_quorum_and_later_known_to_the_next_leader(
+    three, members, open_at
+):
     clients, asker = send_without_quorum(open_at, members, 4), open_at(members[0])
     assert {each.ask(asker).status for each in clients * 3} == {PENDING}
     three.heal(PATIENCE)
@@ -276,7 +282,7 @@ def test_commits_under_way_are_pending_and_all_members_get_their_receipts(three,
 
 
 @pytest.mark.release
-def test_commits_that_a_frozen_leader_has_lost(three, members, open_at):
+def test_commits_lost_by_a_frozen_leader_are_reported_as_not_applied(three, members, open_at):
     clients, outdated = send_without_quorum(open_at, members, 2), open_at(members[0])
     with Client(depose(three, three.members.index(members[0])), timeout=PATIENCE) as client:
         successor = three.members[three.addresses.index(client.leader())]
@@ -289,7 +295,9 @@ def test_commits_that_a_frozen_leader_has_lost(three, members, open_at):
 
 
 @pytest.mark.sanitizer
-def test_a_transaction_in_chunks_and_one_that_is_cancelled(three, members, open_at):
+def test_outcomes_of_committed_and_cancelled_chunked_transactions_are_correct(
+    three, members, open_at
+):
     asker, whole, cancelled = (Enrolled(open_at(members[0])) for _ in range(3))
     asker.write(TABLE)
 
@@ -312,7 +320,7 @@ def test_a_transaction_in_chunks_and_one_that_is_cancelled(three, members, open_
 
 
 @pytest.mark.release
-def test_a_restart_of_all_members(three, members, open_at):
+def test_outcomes_survive_a_restart_of_all_members(three, members, open_at):
     pair = Pair(open_at, members[0])
     for each in members:
         each.kill()
@@ -321,7 +329,9 @@ def test_a_restart_of_all_members(three, members, open_at):
 
 
 @pytest.mark.release
-def test_a_copy_of_the_files_is_a_gap(three, members, open_at, database):
+def test_member_that_caught_up_by_full_copy_reports_earlier_outcomes_as_unknown(
+    three, members, open_at, database
+):
     pair = Pair(open_at, members[0])
     members[1].stop()
     pair.writer.write(INSERT, 1)
@@ -345,7 +355,7 @@ def test_a_copy_of_the_files_is_a_gap(three, members, open_at, database):
 
 
 @pytest.mark.release
-def test_plain_libdqlite_applies_the_entries_and_may_lead_in_between(open_at):
+def test_outcomes_survive_a_term_with_a_plain_libdqlite_leader(open_at):
     with beside_plain(2) as cluster:
         ours, plain = cluster.members
         pair = Pair(open_at, ours)
@@ -355,7 +365,7 @@ def test_plain_libdqlite_applies_the_entries_and_may_lead_in_between(open_at):
 
 
 @pytest.mark.release
-def test_a_snapshot_is_a_gap(open_at):
+def test_member_that_caught_up_by_snapshot_reports_earlier_outcomes_as_unknown(open_at):
     cluster = LocalCluster(3, **PATIENT)
     first, second, last = cluster.members
     launcher = plain_with_short_log(16)

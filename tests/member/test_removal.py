@@ -107,13 +107,13 @@ def test_the_pragma_removes_the_database(victim, raw, connect, database, way):
         "BEGIN IMMEDIATE; EXPLAIN PRAGMA delete_database; COMMIT",
     ],
 )
-def test_a_removal_that_is_not_committed(raw, connect, text):
+def test_uncommitted_removal_leaves_the_database_intact(raw, connect, text):
     raw.execute(text)
     raw.execute("INSERT INTO t VALUES (2, 'y')")
     assert connect().query("SELECT count(*) FROM t") == [(2,)]
 
 
-def test_a_client_goes_before_its_commit(raw, connect):
+def test_disconnect_before_commit_cancels_the_removal(raw, connect):
     raw.execute("BEGIN IMMEDIATE; PRAGMA delete_database")
     raw.close()
     other = connect(patience=10_000)
@@ -140,7 +140,7 @@ def test_a_removal_that_would_be_ignored_is_refused(raw, connect, text, reason):
     raw.close()
 
 
-def test_the_members_own_database_stays(victim):
+def test_internal_members_database_cannot_be_removed(victim):
     with RawClient(victim.address, "dqlite-members", patience=10_000) as client:
         assert refusal(client.execute, REMOVE).code == NOT_ALLOWED
 
@@ -164,7 +164,7 @@ def test_open_connections_do_not_keep_a_removed_database(victim, raw, connect, d
 
 
 @pytest.mark.parametrize("pages", [996, 997, 998, 3000])
-def test_a_removal_around_a_checkpoint(victim, connect, database, pages):
+def test_database_removed_near_the_checkpoint_threshold_is_freed(victim, connect, database, pages):
     """libdqlite makes one at 1000 pages, and does not free a database whose tombstone it has."""
     client, reader = connect(), connect()
     client.execute("CREATE TABLE t (a)")
@@ -175,7 +175,7 @@ def test_a_removal_around_a_checkpoint(victim, connect, database, pages):
     wait_until(lambda: is_freed(victim.address, database))
 
 
-def test_a_name_that_was_only_opened_is_not_kept(victim, database):
+def test_database_that_was_opened_but_never_written_is_not_kept(victim, database):
     with RawClient(victim.address, database) as client:
         client.query("SELECT * FROM sqlite_schema")
         client.execute("PRAGMA user_version = 0")  # as for a linearizable read of an earlier driver
@@ -201,7 +201,7 @@ def test_a_database_of_one_page_is_kept(victim, database, text):
     assert not is_freed(victim.address, database)
 
 
-def test_copies_do_not_remember_the_tables_of_a_removed_database(cluster, database):
+def test_replicas_forget_the_schema_of_a_removed_database(cluster, database):
     """Both databases have had one change of their schema, by which SQLite tells them apart."""
     leader = cluster.wait_leader()
     for columns in ("a, b", "b, a"):
@@ -240,7 +240,7 @@ def use_and_remove(address, seed):
                     raise
 
 
-def test_many_clients_use_and_remove_databases():
+def test_concurrent_use_and_removal_of_databases_causes_no_crash_or_corruption():
     with LocalCluster(1) as cluster, ThreadPoolExecutor(4) as pool:
         (member,), (address,) = cluster.members, cluster.addresses
         list(pool.map(use_and_remove, [address] * 4, range(4)))
@@ -252,7 +252,7 @@ def test_many_clients_use_and_remove_databases():
         assert member.crash is None
 
 
-def test_much_memory_goes_back_to_the_system():
+def test_removing_a_big_database_returns_much_memory_to_the_system():
     def resident():
         return int(Path(f"/proc/{member.pid}/statm").read_text().split()[1]) * os.sysconf(
             "SC_PAGESIZE"

@@ -23,7 +23,7 @@ def db(writers):
     return writers
 
 
-def test_an_ordinary_writer_of_a_counter_causes_no_conflict(db):
+def test_interleaved_counter_increments_commit_without_a_conflict(db):
     a = db.open()
     for _ in range(OFTEN):
         a.execute(BEGIN)
@@ -33,7 +33,7 @@ def test_an_ordinary_writer_of_a_counter_causes_no_conflict(db):
     assert a.query(COUNTER) == [(4 * OFTEN,)]
 
 
-def test_it_sees_its_own_rows_and_others_do_not(db):
+def test_parked_transaction_sees_its_own_rows_and_others_do_not(db):
     a = db.begin()
     a.execute(ADD, "x")
     db.park()
@@ -75,7 +75,7 @@ def test_after_a_conflict_only_rollback_works(db):
         ("INSERT INTO u (t) VALUES (1)", "DROP TABLE u"),
     ],
 )
-def test_a_different_answer_is_a_conflict(db, mine, other):
+def test_different_result_on_replay_is_a_conflict(db, mine, other):
     db.plain.execute("CREATE TABLE u (t REFERENCES t); INSERT INTO t VALUES (1, 1)")
     a = db.open()
     for _ in range(OFTEN):
@@ -88,7 +88,7 @@ def test_a_different_answer_is_a_conflict(db, mine, other):
 
 
 @pytest.mark.parametrize("other", ["ALTER TABLE t ADD w", "ANALYZE", "CREATE INDEX i ON t (v)"])
-def test_another_schema_is_no_conflict_by_itself(db, other):
+def test_concurrent_schema_change_alone_is_not_a_conflict(db, other):
     a = db.begin()
     a.execute(ADD, 1)
     db.plain.execute(other)
@@ -96,7 +96,7 @@ def test_another_schema_is_no_conflict_by_itself(db, other):
     assert db.plain.query("SELECT id, v FROM t") == [(1, 1)]
 
 
-def test_an_error_of_compiling_is_an_answer_too(db):
+def test_compile_error_that_disappears_on_replay_is_a_conflict(db):
     a = db.begin()
     a.execute(COUNT)
     db.park()
@@ -106,7 +106,7 @@ def test_an_error_of_compiling_is_an_answer_too(db):
 
 
 @pytest.mark.parametrize("is_parked", [False, True])
-def test_it_keeps_the_lock_after_an_error_of_compiling(db, is_parked):
+def test_transaction_keeps_the_write_lock_after_a_compile_error(db, is_parked):
     a = db.begin()
     a.execute(COUNT)
     if is_parked:
@@ -118,7 +118,7 @@ def test_it_keeps_the_lock_after_an_error_of_compiling(db, is_parked):
     assert a.query(COUNTER) == [(2,)]
 
 
-def test_time_and_chance_stay(db):
+def test_replay_preserves_random_values_and_timestamps(db):
     a, now = db.begin(), "SELECT julianday()"
     told = a.query(
         "INSERT INTO t (v) VALUES (random()), (randomblob(8)), (julianday()) RETURNING *"
@@ -130,7 +130,7 @@ def test_time_and_chance_stay(db):
     assert db.plain.query(ALL) == told
 
 
-def test_values_of_all_types_stay(db):
+def test_replay_preserves_parameters_of_all_types(db):
     values = [None, -(2**63), 0.1, "", "é" * 9, b"\0", b"\0\1\2"]
     a = db.begin()
     for value in values:
@@ -165,7 +165,7 @@ def test_a_deferred_foreign_key_is_checked_at_the_commit(db):
     a.execute("COMMIT")
 
 
-def test_a_pragma_holds_for_what_follows_it_and_not_for_the_replay(db):
+def test_pragma_affects_later_statements_but_not_replayed_ones(db):
     db.plain.execute("CREATE TABLE u (t REFERENCES t); INSERT INTO t VALUES (1, 'A'), (2, 'a')")
     a = db.begin()
     assert a.execute("DELETE FROM t WHERE v LIKE 'a'").rows_affected == 2
@@ -177,7 +177,7 @@ def test_a_pragma_holds_for_what_follows_it_and_not_for_the_replay(db):
     a.execute("INSERT INTO u VALUES (7); INSERT INTO t VALUES (7, 7); COMMIT")
 
 
-def test_replays_do_not_show_in_the_counts_of_sqlite(db):
+def test_replay_does_not_affect_change_counts_or_last_insert_rowid(db):
     a = db.begin()
     a.execute("INSERT INTO t (v) VALUES (1), (2)")
     db.park()
@@ -187,7 +187,7 @@ def test_replays_do_not_show_in_the_counts_of_sqlite(db):
     assert a.query(COUNTER) == [(2,)]
 
 
-def test_a_full_text_index_stays_whole(db):
+def test_full_text_index_stays_consistent_after_a_replay(db):
     db.plain.execute(
         "CREATE VIRTUAL TABLE words USING fts5 (v); CREATE TRIGGER added AFTER INSERT ON t"
         " BEGIN INSERT INTO words (rowid, v) VALUES (new.id, new.v); END"
@@ -202,7 +202,7 @@ def test_a_full_text_index_stays_whole(db):
 
 
 @pytest.mark.parametrize(("read", "fails"), [(ALL, False), (COUNTER, True)])
-def test_a_read_before_the_first_write_may_be_old_if_it_is_still_true(db, read, fails):
+def test_read_before_the_first_write_conflicts_only_if_its_result_has_changed(db, read, fails):
     a = db.begin()
     a.query(read)
     db.plain.execute(COUNT)
@@ -260,7 +260,7 @@ def test_pages_that_were_only_read_do_not_keep_the_lock(db):
 # -- waiting
 
 
-def test_a_parked_transaction_waits_as_a_writer_does(db):
+def test_parked_transaction_gets_busy_while_another_holds_the_write_lock(db):
     a = db.begin(patience=50)
     a.execute(COUNT)
     db.plain.execute("BEGIN IMMEDIATE")
@@ -270,7 +270,7 @@ def test_a_parked_transaction_waits_as_a_writer_does(db):
     assert a.query(COUNTER) == [(1,)]
 
 
-def test_that_wait_is_shown_and_can_be_cancelled(db):
+def test_lock_wait_of_a_parked_transaction_is_listed_and_can_be_cancelled(db):
     a = db.open()
     ((session,),) = a.query("SELECT dqlite_session()")
     a.execute(f"{BEGIN}; {COUNT}")
@@ -286,7 +286,7 @@ def test_that_wait_is_shown_and_can_be_cancelled(db):
     assert a.query(COUNTER) == [(0,)]
 
 
-def test_a_writer_that_does_not_wait_gets_the_lock_when_it_asks_again(db):
+def test_writer_without_a_busy_timeout_gets_the_lock_on_a_retry(db):
     def writes():
         try:
             return hasty.execute(ADD, 1)
@@ -314,7 +314,7 @@ def test_a_named_lock_is_held_until_the_parked_writes_are_committed(db):
     assert ask(db.plain, LockOperation.ACQUIRE)
 
 
-def test_the_counters_follow_and_a_closed_connection_leaves_nothing(db):
+def test_replay_counters_are_accurate_and_a_disconnect_frees_the_parked_state(db):
     wait_until(lambda: db.counters()["record_bytes"] == 0)
     before = db.counters()
     a, b = db.begin(), db.begin()
@@ -352,7 +352,7 @@ def test_the_counters_follow_and_a_closed_connection_leaves_nothing(db):
         "INSERT INTO t (v) VALUES (zeroblob(5000000))",
     ],
 )
-def test_what_is_not_replayed_keeps_the_lock(db, sql):
+def test_statement_that_cannot_be_replayed_keeps_the_write_lock(db, sql):
     a = db.begin()
     a.execute(COUNT)
     db.park()
@@ -363,7 +363,7 @@ def test_what_is_not_replayed_keeps_the_lock(db, sql):
 
 
 @pytest.mark.parametrize("sql", ["BEGIN IMMEDIATE", "SELECT json('{')"])
-def test_it_keeps_the_lock_after_other_errors(db, sql):
+def test_transaction_keeps_the_write_lock_after_a_runtime_error(db, sql):
     a = db.begin()
     a.execute(COUNT)
     db.park()
@@ -391,7 +391,7 @@ def test_a_connection_with_state_of_its_own_keeps_the_lock(db, before):
 
 
 @pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
-def test_the_next_transaction_is_an_ordinary_one(db, begin):
+def test_concurrent_mode_does_not_carry_over_to_the_next_transaction(db, begin):
     a = db.begin()
     a.execute(f"{COUNT}; COMMIT; {begin}; {COUNT}")
     db.assert_locked()

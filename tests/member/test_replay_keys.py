@@ -37,7 +37,7 @@ def db(writers):
         ("id INTEGER PRIMARY KEY DESC, v", "INSERT INTO u (id, v) VALUES (NULL, 1)"),
     ],
 )
-def test_they_are_those_of_sqlite_in_any_order_of_commits(db, columns, insert):
+def test_generated_keys_match_sqlite_in_any_commit_order(db, columns, insert):
     create, insert = f"CREATE TABLE u ({columns})", f"{insert} RETURNING _rowid_, *"
     db.plain.execute(create)
     a, b = db.begin(), db.begin()
@@ -65,7 +65,7 @@ def test_they_are_those_of_sqlite_in_any_order_of_commits(db, columns, insert):
     ],
 )
 @pytest.mark.parametrize("more", ["", "AUTOINCREMENT"])
-def test_alone_it_gets_the_keys_of_sqlite(db, script, more):
+def test_lone_concurrent_transaction_gets_the_same_keys_as_an_ordinary_one(db, script, more):
     a, found = db.open(), []
     a.execute(f"CREATE TABLE u (id INTEGER PRIMARY KEY {more}, v)")
     for begin in ("BEGIN", BEGIN):
@@ -76,7 +76,7 @@ def test_alone_it_gets_the_keys_of_sqlite(db, script, more):
 
 
 @pytest.mark.parametrize("key", ["id", "_rowid_"])
-def test_a_trigger_that_changes_keys_costs_no_row(db, key):
+def test_trigger_that_changes_keys_loses_no_rows(db, key):
     db.plain.execute(
         "CREATE TRIGGER g AFTER INSERT ON t"
         f" BEGIN UPDATE t SET {key} = id + 1 WHERE id = new.id; END"
@@ -97,7 +97,7 @@ def test_a_trigger_that_changes_another_column_is_replayed(db):
     assert a.query("SELECT * FROM t ORDER BY id") == [(1, -1), (2, -2)]
 
 
-def test_many_rows_in_one_statement(db):
+def test_multi_row_insert_reserves_a_key_for_each_row(db):
     a = db.begin()
     a.execute("INSERT INTO t (v) VALUES " + ", ".join(f"({i})" for i in range(1, 401)))
     assert db.plain.execute(ADD, 401).last_insert_id == 401
@@ -160,7 +160,7 @@ def test_an_insert_into_a_table_without_rowid_is_parked(db):
         "CREATE TABLE u (v); INSERT INTO u (rowid) VALUES (9223372036854775807)",
     ],
 )
-def test_if_sqlite_has_to_choose_the_transaction_keeps_the_lock(db, schema):
+def test_transaction_keeps_the_write_lock_if_its_keys_cannot_be_reserved(db, schema):
     db.plain.execute(schema)
     a = db.begin()
     a.execute("INSERT INTO u (v) VALUES (1)")
@@ -181,7 +181,7 @@ def test_an_insert_that_waits_behind_a_migration_gets_the_new_table(db):
     assert other.query("SELECT * FROM t") == [("new",)]
 
 
-def test_a_connection_that_has_met_no_concurrent_transaction_is_as_it_was(db):
+def test_replay_functions_are_installed_only_on_connections_that_need_them(db):
     a, other = db.begin(), db.open()
     a.execute("INSERT INTO t (v) VALUES (random()); COMMIT")
     other.execute(ADD, 1)

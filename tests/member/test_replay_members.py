@@ -91,7 +91,7 @@ def test_a_replay_can_be_forced_before_each_statement(monkeypatch, database):
         assert counters["replayed_statements"] >= sum(range(21))
 
 
-def test_past_the_bound_of_all_records_a_transaction_keeps_the_lock(single, database):
+def test_transaction_keeps_the_write_lock_once_replay_memory_is_exhausted(single, database):
     with Writers(single.addresses[0], database) as db:
         wait_until(lambda: db.counters()["record_bytes"] == 0)
         for _ in range(256):
@@ -101,7 +101,7 @@ def test_past_the_bound_of_all_records_a_transaction_keeps_the_lock(single, data
         db.assert_locked()
 
 
-def test_the_limit_for_idle_transactions_holds_for_a_parked_one(database):
+def test_idle_transaction_timeout_applies_to_parked_transactions(database):
     with (
         LocalCluster(1, idle_transaction_timeout=0.5) as cluster,
         Writers(cluster.addresses[0], database) as db,
@@ -115,7 +115,7 @@ def test_the_limit_for_idle_transactions_holds_for_a_parked_one(database):
         assert db.plain.query("SELECT n FROM counter") == [(0,)]
 
 
-def test_a_parked_transaction_ends_with_its_database(single, database):
+def test_removing_a_database_aborts_its_parked_transactions(single, database):
     with Writers(single.addresses[0], database) as db:
         a = db.begin()
         a.execute(ADD, 1)

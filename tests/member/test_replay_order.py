@@ -15,7 +15,7 @@ SCAN, NOTHING = "SELECT count(*) FROM t WHERE v > 5", "SELECT 1"
 STAMP = "UPDATE counter SET n = julianday()"
 
 
-def test_a_running_balance_has_all_payments(writers):
+def test_running_balance_includes_all_concurrent_payments(writers):
     writers.plain.execute(ADD, 100)
     a, b = writers.begin(), writers.begin()
     a.execute(PAY, 10)
@@ -37,7 +37,7 @@ def test_rows_that_count_their_predecessors_get_distinct_numbers(writers):
     b.execute("COMMIT")
 
 
-def test_the_earlier_key_commits_first_although_it_came_later_to_the_row(writers):
+def test_transaction_with_the_lower_key_commits_first_when_both_update_a_row(writers):
     a, b = writers.begin(), writers.begin()
     for client, sql in ((a, FIRST), (b, SECOND), (b, COUNT), (a, COUNT)):
         client.execute(sql)
@@ -62,7 +62,7 @@ def test_the_earlier_key_commits_first_although_it_came_later_to_the_row(writers
         (NOTHING, "INSERT INTO other VALUES (1)", "SELECT * FROM other"),
     ],
 )
-def test_a_key_that_a_dependent_commit_overtakes_is_a_conflict(
+def test_transaction_conflicts_if_a_dependent_one_commits_a_higher_key_first(
     writers, begin, before, other, after
 ):
     a = writers.begin()
@@ -83,7 +83,7 @@ def test_a_key_that_a_dependent_commit_overtakes_is_a_conflict(
         "(SELECT count(*) FROM words)",
     ],
 )
-def test_a_read_without_a_scan_of_the_table_counts(writers, value):
+def test_read_that_does_not_scan_the_table_still_causes_an_order_conflict(writers, value):
     writers.plain.execute(
         "CREATE TABLE u (who TEXT NOT NULL, v); CREATE INDEX i ON u (who);"
         "CREATE VIRTUAL TABLE words USING fts5 (who);"
@@ -96,7 +96,7 @@ def test_a_read_without_a_scan_of_the_table_counts(writers, value):
 
 
 @pytest.mark.parametrize("when", ["", "DEFERRABLE INITIALLY DEFERRED"])
-def test_the_check_of_a_foreign_key_is_no_read(writers, when):
+def test_foreign_key_check_causes_no_order_conflict(writers, when):
     writers.plain.execute(f"CREATE TABLE child (v REFERENCES t (v) {when})")
     a = writers.begin()
     a.execute(f"{FIRST}; INSERT INTO child VALUES (1)")
@@ -113,7 +113,7 @@ def test_an_ordinary_select_without_tables_begins_no_snapshot(writers):
     assert writers.plain.execute(COUNT).rows_affected == 1
 
 
-def test_more_rows_than_a_footprint_holds_count_as_the_whole_table(writers):
+def test_write_of_too_many_rows_to_track_conflicts_with_the_whole_table(writers):
     rows = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000)"
     writers.plain.execute(f"{rows} INSERT INTO other SELECT i FROM n")
     a = writers.begin()
@@ -137,7 +137,7 @@ def test_independent_inserts_commit_in_any_order(writers):
 
 
 @pytest.mark.parametrize("order", ["id", "rowid"])
-def test_a_hidden_key_counts_only_if_a_statement_names_it(writers, order):
+def test_hidden_rowid_causes_an_order_conflict_only_if_a_statement_uses_it(writers, order):
     writers.plain.execute("CREATE TABLE u (id TEXT PRIMARY KEY)")
     a = writers.begin()
     a.execute(f"INSERT INTO u VALUES ('a'); SELECT id FROM u WHERE id < 'b' ORDER BY {order}")
@@ -154,7 +154,7 @@ def stamp_later(writers, sql):
     return writers.plain.query(f"{sql} RETURNING n")
 
 
-def test_the_time_of_a_row_does_not_go_back(writers):
+def test_timestamp_of_a_row_never_goes_backwards(writers):
     a = writers.begin()
     a.execute(STAMP)
     earlier = stamp_later(writers, STAMP)
@@ -162,7 +162,7 @@ def test_the_time_of_a_row_does_not_go_back(writers):
     assert a.query("SELECT n FROM counter") >= earlier
 
 
-def test_a_time_that_was_told_stays_or_is_a_conflict(writers):
+def test_timestamp_returned_to_the_client_is_preserved_or_causes_a_conflict(writers):
     a = writers.begin()
     told = a.query(f"{STAMP} RETURNING n")
     stamp_later(writers, "INSERT INTO other VALUES (julianday())")

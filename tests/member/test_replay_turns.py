@@ -48,7 +48,7 @@ def test_writers_get_the_turn_in_order(writers):
         client.execute("COMMIT")
 
 
-def test_readers_and_writers_of_other_tables_go_on(writers):
+def test_serializing_one_table_blocks_no_readers_or_writers_of_other_tables(writers):
     start_turns(writers)
     holder = writers.begin()
     holder.query(NEW)
@@ -59,7 +59,7 @@ def test_readers_and_writers_of_other_tables_go_on(writers):
     holder.execute("COMMIT")
 
 
-def test_the_tokens_of_run_transaction_need_no_turn(writers):
+def test_writes_to_the_transaction_token_table_are_not_serialized(writers):
     token = "INSERT INTO dqlite_transactions VALUES (random())"
     writers.plain.execute("CREATE TABLE dqlite_transactions (token PRIMARY KEY)")
     start_turns(writers)
@@ -70,7 +70,7 @@ def test_the_tokens_of_run_transaction_need_no_turn(writers):
 @pytest.mark.parametrize(
     ("begin", "sql"), [("SELECT 1", NEW), ("BEGIN", NEW), (BEGIN, "DELETE FROM t"), (BEGIN, COUNT)]
 )
-def test_ordinary_inserts_and_triggers_wait_too(writers, begin, sql):
+def test_ordinary_inserts_and_triggers_also_wait_for_a_serialized_table(writers, begin, sql):
     start_turns(writers)
     writers.plain.execute("CREATE TRIGGER g AFTER UPDATE ON counter BEGIN DELETE FROM t; END")
     holder, other = writers.begin(), writers.open()
@@ -82,7 +82,7 @@ def test_ordinary_inserts_and_triggers_wait_too(writers, begin, sql):
     rows_of(other)
 
 
-def test_a_wait_for_the_turn_ends_like_one_for_the_write_lock(writers):
+def test_waiting_for_a_serialized_table_times_out_as_busy(writers):
     start_turns(writers)
     holder, hasty = writers.begin(), writers.begin(patience=100)
     holder.execute(ADD, 1)
@@ -92,7 +92,7 @@ def test_a_wait_for_the_turn_ends_like_one_for_the_write_lock(writers):
     assert holder.query("SELECT v FROM t WHERE v ORDER BY id") == [(1,), (3,)]
 
 
-def test_clients_may_go_while_they_have_the_turn_or_wait_for_it(writers):
+def test_turn_passes_on_when_its_holder_and_a_waiter_disconnect(writers):
     start_turns(writers)
     holder, second, third = (writers.begin() for _ in range(3))
     holder.query(NEW)
@@ -115,7 +115,7 @@ def test_the_holder_of_the_turn_survives_a_deadlock(writers):
     holder.execute("COMMIT")
 
 
-def test_the_other_tables_of_an_independent_writer_stay_free(writers):
+def test_serialization_does_not_spread_to_other_tables_of_an_independent_writer(writers):
     start_turns(writers)
     client = writers.begin()
     for sql in (OTHER, NEW, "COMMIT"):
@@ -123,7 +123,7 @@ def test_the_other_tables_of_an_independent_writer_stay_free(writers):
     assert_side_by_side(writers, OTHER)
 
 
-def test_a_writer_that_cannot_wait_makes_only_one_holder_fail(writers):
+def test_begin_immediate_writer_makes_only_the_first_turn_holder_conflict(writers):
     start_turns(writers)
     first, second = writers.begin(), writers.begin()
     first.query(NEW)
@@ -136,7 +136,7 @@ def test_a_writer_that_cannot_wait_makes_only_one_holder_fail(writers):
     second.execute("COMMIT")
 
 
-def test_a_changed_read_starts_no_turns(writers):
+def test_read_conflict_does_not_serialize_writers(writers):
     a = writers.begin()
     a.query(NEW)
     a.query("SELECT n FROM counter")
@@ -145,7 +145,7 @@ def test_a_changed_read_starts_no_turns(writers):
     assert_side_by_side(writers, NEW)
 
 
-def test_a_deadlock_over_rows_starts_no_turns(writers):
+def test_row_deadlock_does_not_serialize_writers(writers):
     writers.plain.execute("INSERT INTO t (id) VALUES (1), (2)")
     first, second = (f"UPDATE t SET v = id WHERE id = {n}" for n in (1, 2))
     a, b = writers.begin(), writers.begin()
@@ -158,7 +158,7 @@ def test_a_deadlock_over_rows_starts_no_turns(writers):
     assert_side_by_side(writers, NEW)
 
 
-def test_a_transaction_that_outlasts_a_wait_starts_no_turns(writers):
+def test_conflict_after_a_timed_out_wait_does_not_serialize_writers(writers):
     slow, hasty = writers.begin(), writers.begin(patience=400)
     for client in (slow, hasty):
         client.execute(COUNT)
@@ -169,7 +169,7 @@ def test_a_transaction_that_outlasts_a_wait_starts_no_turns(writers):
 
 
 @pytest.mark.parametrize("key", ["id TEXT PRIMARY KEY", "id INTEGER PRIMARY KEY"])
-def test_keys_of_the_program_need_no_turns(writers, key):
+def test_inserts_with_explicit_keys_are_not_serialized(writers, key):
     writers.plain.execute(f"CREATE TABLE u ({key}, who)")
     clients = [writers.begin(), writers.begin()]
     for n in range(6):
@@ -182,7 +182,7 @@ def test_keys_of_the_program_need_no_turns(writers, key):
 
 @pytest.mark.release
 @pytest.mark.parametrize("dependent", [SCAN, COUNT])
-def test_turns_last_while_writers_depend_on_each_other(writers, dependent):
+def test_writers_stay_serialized_only_while_they_depend_on_each_other(writers, dependent):
     start_turns(writers)
     a, b = writers.begin(), writers.open()
     a.query(NEW)

@@ -22,7 +22,7 @@ def unordered(writers: Writers, **options: int) -> RawClient:
 
 @pytest.mark.parametrize("begin", ["BEGIN", BEGIN, UNORDERED])
 @pytest.mark.parametrize("dependent", [COUNT, SCAN])
-def test_the_later_key_may_commit_first(writers, begin, dependent):
+def test_transaction_with_the_higher_key_may_commit_first(writers, begin, dependent):
     a = unordered(writers)
     a.execute(FIRST)
     for sql in (begin, SECOND, dependent, "COMMIT"):
@@ -31,7 +31,7 @@ def test_the_later_key_may_commit_first(writers, begin, dependent):
     assert a.query("SELECT * FROM t") == [(1, 1), (2, 2)]
 
 
-def test_the_later_time_may_commit_first(writers):
+def test_transaction_with_the_later_timestamp_may_commit_first(writers):
     stamp = "INSERT INTO other VALUES (julianday())"
     a = unordered(writers)
     earlier = a.query(f"{stamp} RETURNING n")
@@ -42,7 +42,7 @@ def test_the_later_time_may_commit_first(writers):
     assert a.query("SELECT n FROM other") == earlier + later
 
 
-def test_the_earlier_key_waits_for_the_row_of_a_later_one(writers):
+def test_writer_with_the_lower_key_waits_for_a_row_held_by_one_with_a_higher_key(writers):
     a, b = unordered(writers), unordered(writers)
     a.execute(FIRST)
     b.execute(f"{SECOND}; {COUNT}")
@@ -72,7 +72,7 @@ def test_an_update_of_a_shared_row_keeps_a_running_balance_right(writers):
 
 
 @pytest.mark.parametrize("begin", ["BEGIN", UNORDERED, "CREATE TEMP TABLE own (n); BEGIN"])
-def test_a_shared_row_orders_keys_even_if_the_other_does_not_wait(writers, begin):
+def test_shared_row_enforces_key_order_even_if_the_other_writer_does_not_wait(writers, begin):
     a, b = unordered(writers), writers.open(patience=1000)
     a.execute(f"{COUNT}; {FIRST}")
     writers.park()
@@ -91,7 +91,7 @@ def test_a_shared_row_orders_keys_even_if_the_other_does_not_wait(writers, begin
     ],
     ids=["for update", "for update by key", "autocommit"],
 )
-def test_a_shared_row_protects_a_balance_however_the_other_locks_it(writers, lock, end):
+def test_stale_balance_conflicts_however_the_other_writer_locks_the_shared_row(writers, lock, end):
     writers.plain.execute(ADD, 100)
     a = unordered(writers)
     a.execute(f"{COUNT}; {PAY}", 10)
@@ -109,7 +109,7 @@ def test_an_upsert_that_creates_the_shared_row_orders_keys(writers):
     assert code_of(a, "COMMIT") == CONFLICT
 
 
-def test_a_shared_row_orders_keys_even_if_a_footprint_is_full(writers):
+def test_shared_row_enforces_key_order_even_with_too_many_rows_to_track(writers):
     rows = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000)"
     writers.plain.execute(f"{rows} INSERT INTO other SELECT i FROM n")
     a = unordered(writers)
@@ -118,7 +118,7 @@ def test_a_shared_row_orders_keys_even_if_a_footprint_is_full(writers):
     assert code_of(a, "COMMIT") == CONFLICT
 
 
-def test_a_full_text_search_is_no_shared_row(writers):
+def test_full_text_search_causes_no_key_order_conflict(writers):
     writers.plain.execute("CREATE VIRTUAL TABLE words USING fts5 (body)")
     a = unordered(writers)
     a.execute(f"{COUNT}; {FIRST}")
@@ -126,7 +126,7 @@ def test_a_full_text_search_is_no_shared_row(writers):
     a.execute("COMMIT")
 
 
-def test_the_time_of_a_row_does_not_go_back(writers):
+def test_timestamp_of_a_row_never_goes_backwards(writers):
     a = unordered(writers)
     a.execute(STAMP)
     earlier = stamp_later(writers, STAMP)
@@ -134,7 +134,7 @@ def test_the_time_of_a_row_does_not_go_back(writers):
     assert a.query("SELECT n FROM counter") >= earlier
 
 
-def test_a_deadlock_starts_no_turns(writers):
+def test_deadlock_does_not_serialize_writers(writers):
     a, b = unordered(writers), unordered(writers)
     a.execute(FIRST)
     b.execute(SECOND)
@@ -145,7 +145,7 @@ def test_a_deadlock_starts_no_turns(writers):
     assert_side_by_side(writers, NEW)
 
 
-def test_it_waits_for_the_earlier_key_of_an_ordered_transaction(writers):
+def test_unordered_transaction_waits_for_an_ordered_one_with_a_lower_key(writers):
     writers.plain.execute(ADD, 100)
     a, b = unordered(writers), unordered(writers)
     a.execute(f"COMMIT; {BEGIN}")  # the flag ends with its transaction
@@ -156,7 +156,7 @@ def test_it_waits_for_the_earlier_key_of_an_ordered_transaction(writers):
     assert b.query("SELECT max(v) FROM t") == [(130,)]
 
 
-def test_it_takes_the_turns_that_ordered_transactions_have_started(writers):
+def test_unordered_transaction_also_waits_for_a_serialized_table(writers):
     start_turns(writers)
     holder, other = writers.begin(), unordered(writers)
     holder.query(NEW)

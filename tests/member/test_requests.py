@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 @pytest.mark.parametrize("body", [bytes(8), bytes(32), b"\xff" * 32], ids=["short", "zero", "ones"])
 @pytest.mark.parametrize("schema", [0, 1])
-def test_any_request_with_a_senseless_body(raw, connect, body, schema):
+def test_member_survives_a_garbage_body_in_any_request_type(raw, connect, body, schema):
     for kind in set(range(30)) - {11}:  # 11 makes the connection one between members
         client = connect()
         client.socket.settimeout(0.5)
@@ -26,7 +26,7 @@ def test_any_request_with_a_senseless_body(raw, connect, body, schema):
 
 
 @pytest.mark.parametrize("words", [0, 0xFFFFFFFF])
-def test_a_wrong_size(connect, words):
+def test_member_survives_a_request_with_an_invalid_size(connect, words):
     client = connect()
     client.socket.settimeout(0.2)
     client.socket.sendall(HEADER.pack(words, Request.EXEC_SQL, 0, 0))
@@ -38,7 +38,7 @@ def test_a_wrong_size(connect, words):
     "name",
     ["", ":memory:", "file:x?mode=memory", "file:/etc/hostname?vfs=unix", "x-wal", "a" * 600],
 )
-def test_a_name_that_cannot_be_a_database(victim, connect, name):
+def test_invalid_database_name_is_refused(victim, connect, name):
     with pytest.raises((ConnectionLost, ConnectionError)):
         RawClient(victim.address, name)
     with pytest.raises(Refused):
@@ -46,7 +46,7 @@ def test_a_name_that_cannot_be_a_database(victim, connect, name):
     assert connect().read_copy("", "SELECT dqlite_size(?)", name) == [(None,)]
 
 
-def test_statements_that_are_gone(raw):
+def test_finalized_or_unknown_statement_id_is_refused(raw):
     prepared = raw.ask(Request.PREPARE, 0, "SELECT 1")
     raw.ask(Request.FINALIZE, 0, prepared.id)
     for number in (prepared.id, 77):
@@ -68,18 +68,18 @@ def test_statements_that_are_gone(raw):
     ],
     ids=str,
 )
-def test_the_last_voter_stays(connect, request_):
+def test_removing_the_last_voter_and_invalid_membership_changes_are_refused(connect, request_):
     with pytest.raises(Refused):
         connect().ask(*request_)
 
 
-def test_another_format_of_metadata(connect):
+def test_describe_with_an_unknown_format_closes_the_connection(connect):
     with pytest.raises((ConnectionLost, ConnectionError)):
         connect().ask(Request.DESCRIBE, 1)
 
 
 @pytest.mark.parametrize("length", [8, 2**31, 2**64 - 8, 2**64 - 7, 2**64 - 1])
-def test_a_blob_that_is_longer_than_its_request(raw, database, length):
+def test_blob_longer_than_its_request_fails_and_exposes_no_earlier_data(raw, database, length):
     insert = "INSERT INTO t (a) VALUES (?)"
     for request in (
         (Request.QUERY_SQL, 0, "SELECT ?"),

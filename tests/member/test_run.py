@@ -9,7 +9,7 @@ from tests.support.raw import Refused
 UNIQUE, RANGE = 1555, 25
 
 
-def test_rows_that_nobody_asked_for_are_dropped(raw):
+def test_exec_request_runs_a_statement_and_discards_its_result_rows(raw):
     for begin in ("", "BEGIN"):
         if begin:
             raw.execute(begin)
@@ -53,7 +53,7 @@ def test_a_statement_that_fails_keeps_no_rows_of_a_virtual_table(raw, connect):
     assert raw.query("SELECT count(*) FROM f") == [(0,)]
 
 
-def test_missing_values_are_an_error(raw):
+def test_missing_parameters_are_an_error(raw):
     for run, sql in ((raw.execute, "INSERT INTO t(a) VALUES (?)"), (raw.query, "SELECT ?, ?")):
         with pytest.raises(Refused) as caught:
             run(sql, *(1,) * (sql.count("?") - 1))
@@ -61,7 +61,7 @@ def test_missing_values_are_an_error(raw):
     assert raw.query("SELECT count(*) FROM t") == [(1,)]
 
 
-def test_an_error_behind_rows_has_its_own_message(raw):
+def test_error_after_the_first_row_keeps_its_code_and_message(raw):
     raw.execute("INSERT INTO t VALUES (2, -9223372036854775808)")
     with pytest.raises(Refused) as caught:
         raw.query("SELECT id, abs(a) FROM t ORDER BY id")
@@ -69,7 +69,7 @@ def test_an_error_behind_rows_has_its_own_message(raw):
 
 
 @pytest.mark.parametrize("size", [300, 1000, 1001])
-def test_a_long_message_arrives_or_is_cut_between_two_characters(raw, size):
+def test_long_error_message_is_truncated_only_at_a_character_boundary(raw, size):
     text = "x" * (size % 2) + "\u00e9" * size
     raw.execute(f"CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT RAISE(ABORT, '{text}'); END")
     with pytest.raises(Refused) as caught:
@@ -78,7 +78,7 @@ def test_a_long_message_arrives_or_is_cut_between_two_characters(raw, size):
     assert len(caught.value.text) >= min(size, 500)
 
 
-def test_the_schema_changes_between_two_uses_of_a_statement(raw, connect):
+def test_cached_statement_follows_schema_changes(raw, connect):
     other, sql = connect(), "SELECT * FROM t WHERE id = 1"
     for _ in range(3):
         assert other.query(sql) == [(1, "x")]
@@ -90,7 +90,7 @@ def test_the_schema_changes_between_two_uses_of_a_statement(raw, connect):
         other.query(sql)
 
 
-def test_explain_after_the_schema_has_changed(raw, connect):
+def test_explain_works_after_another_connection_changes_the_schema(raw, connect):
     """It names tables of the schema that the connection has forgotten meanwhile."""
     other = connect()
     for number in range(5):
@@ -100,7 +100,7 @@ def test_explain_after_the_schema_has_changed(raw, connect):
 
 
 @pytest.mark.parametrize("begin", ["", "BEGIN; ", "BEGIN IMMEDIATE; "])
-def test_a_trigger_on_a_full_text_table_after_the_schema_has_changed(connect, begin):
+def test_trigger_that_writes_a_full_text_table_works_after_a_schema_change(connect, begin):
     """SQLite itself answers "no such table: parent"."""
     migrating, pooled = connect(), connect()
     migrating.execute("""
@@ -118,7 +118,7 @@ def test_a_trigger_on_a_full_text_table_after_the_schema_has_changed(connect, be
     assert pooled.query("SELECT id FROM parent") == []
 
 
-def test_a_select_cannot_write(raw):
+def test_full_text_search_finds_a_new_row_before_and_after_its_commit(raw):
     """FTS5 writes its index when it is asked for it; only a transaction that writes may do so."""
     raw.execute("CREATE VIRTUAL TABLE f USING fts5(x)")
     raw.execute("BEGIN")

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 COMMITS = 1500
 
 
-def test_a_follower_stores_a_backlog_of_small_commits():
+def test_follower_stores_a_backlog_without_copying_its_buffer_for_each_commit():
     """Over TLS it reads hundreds of messages at once; so patient a leader sends each by itself."""
     with (
         LocalCluster(3, secret=OLD, network_latency_ms=1000) as cluster,

@@ -89,7 +89,7 @@ def limited():
         yield cluster
 
 
-def test_the_limit_that_was_set(limited, stack):
+def test_transaction_above_max_transaction_size_is_refused_with_both_sizes(limited, stack):
     connection = open_table(stack, limited)
     numbers = f"{3 * MIB + 4096} bytes so far, and max_transaction_size is {3 * MIB}"
     assert numbers in refusal(connection)
@@ -112,7 +112,7 @@ def test_a_transaction_that_is_refused_leaves_no_table(limited, database):
         assert client.query("SELECT * FROM u") == []
 
 
-def test_rows_that_are_too_much_for_one_transaction(limited, database):
+def test_autocommit_executemany_splits_if_too_much_for_one_transaction(limited, database):
     """Outside of a transaction they are committed in several, as by a loop of execute."""
     sql, rows = "INSERT INTO t VALUES (zeroblob(?))", [(2_000_000 + n,) for n in range(5)]
     with closing(connect(limited.addresses, database, autocommit=True)) as connection:
@@ -122,7 +122,7 @@ def test_rows_that_are_too_much_for_one_transaction(limited, database):
 
 
 @pytest.mark.root
-def test_a_disk_without_room(tmp_path, stack):
+def test_transaction_is_refused_if_one_members_disk_has_no_space_for_it(tmp_path, stack):
     disks = Disks([tmp_path / f"member{number}" for number in (1, 2)], stack)
     cluster = LocalCluster(2, directory=tmp_path, min_free=32 * MIB, **PATIENT)
     connection = open_table(stack, stack.enter_context(cluster))
@@ -141,7 +141,7 @@ def test_a_disk_without_room(tmp_path, stack):
 
 
 @pytest.mark.root
-def test_room_that_is_made_counts_at_once(tmp_path, stack):
+def test_freed_disk_space_is_usable_at_once(tmp_path, stack):
     disks = Disks([tmp_path / "member1"], stack)
     cluster = stack.enter_context(LocalCluster(1, directory=tmp_path, min_free=32 * MIB))
     connection = open_table(stack, cluster)
@@ -163,7 +163,7 @@ def test_room_that_is_made_counts_at_once(tmp_path, stack):
 
 
 @pytest.mark.release
-def test_a_spare_that_takes_no_parts(tmp_path, stack):
+def test_spare_without_chunk_support_limits_transactions_to_64_mb(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(1))
     spare = newcomer(stack, tmp_path, 2, launcher=plain())
     client = stack.enter_context(Client(cluster.addresses))
@@ -181,7 +181,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
 
 @pytest.mark.release
 @pytest.mark.usefixtures("small_parts")
-def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
+def test_offline_members_with_chunk_support_do_not_disable_chunking(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(3, **PATIENT))
     client = stack.enter_context(Client(cluster.addresses, timeout=60))
     spare = newcomer(stack, tmp_path, 4)
@@ -202,7 +202,9 @@ def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
 @pytest.mark.release
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("when", ["during", "after"])
-def test_a_member_without_parts_that_is_added_begins_behind_them(tmp_path, stack, when):
+def test_member_without_chunk_support_can_join_during_or_after_a_chunked_commit(
+    tmp_path, stack, when
+):
     cluster = stack.enter_context(LocalCluster(1, **PATIENT))
     client = stack.enter_context(Client(cluster.addresses))
     late, connection = newcomer(stack, tmp_path, 2, launcher=plain()), open_table(stack, cluster)
@@ -218,7 +220,7 @@ def test_a_member_without_parts_that_is_added_begins_behind_them(tmp_path, stack
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_a_client_that_has_gone_ends_its_commit(stack):
+def test_client_disconnect_aborts_its_unfinished_chunked_commit(stack):
     cluster = stack.enter_context(LocalCluster(2, network_latency_ms=1000))
     client, connection = stack.enter_context(Client(cluster.addresses)), open_table(stack, cluster)
     follower = 1 - cluster.leader_index()

@@ -45,7 +45,7 @@ def url(pair, database):
     return f"dqlite://{pair.wait_leader()}/{database}"
 
 
-def test_alembic_logs_it(url, follower, caplog):
+def test_alembic_logs_the_progress_of_a_slow_commit(url, follower, caplog):
     def thaw(record):
         if record.msg.startswith("committing"):
             follower.resume()
@@ -63,7 +63,7 @@ def test_alembic_logs_it(url, follower, caplog):
     assert re.search(r"committing: 0\.\d of 1\.0 MB \(\d+ %\)", caplog.text)
 
 
-def test_the_shell_shows_it(url, database, follower, tmp_path):
+def test_shell_shows_the_progress_of_a_slow_commit(url, database, follower, tmp_path):
     env = {**os.environ, "HOME": str(tmp_path), "XDG_CONFIG_HOME": "", "TERM": "xterm"}
     script = tmp_path / "fill.sql"
     script.write_text(f"{FILL};")

@@ -14,7 +14,7 @@ from tests.support.leaders import PATIENT
 pytestmark = pytest.mark.slow
 
 
-def test_two_of_three_go_on_after_the_leaders_disk_has_hung(interposer, database):
+def test_leader_counts_towards_the_quorum_again_after_its_disk_has_hung(interposer, database):
     options = {"launcher": interposer.launcher, "kept_log": 1 << 20, **PATIENT}
     with (
         LocalCluster(3, **options) as cluster,

@@ -36,7 +36,7 @@ def has_stored(member, text):
     return any(text in path.read_bytes() for path in open_segments(member.data_dir))
 
 
-def test_the_standby_takes_back_what_the_killed_voter_had_only_sent(pair, interposer):
+def test_standby_discards_an_entry_that_the_killed_voter_never_stored(pair, interposer):
     voter, standby = pair
     with RawClient(voter.address, "app") as raw, interposer("hanging log", voter.pid):
         raw.send(Request.EXEC_SQL, 0, "INSERT INTO orders VALUES ('never acknowledged')", ())

@@ -59,7 +59,7 @@ def member(single):
     [("compile_options", OPTIONS), ("module_list", MODULES), ("function_list", FUNCTIONS)],
     ids=["options", "modules", "functions"],
 )
-def test_nothing_is_missing(member, pragma, names):
+def test_required_compile_options_modules_and_functions_are_present(member, pragma, names):
     assert not set(names.split()) - {row[0] for row in member.execute(f"PRAGMA {pragma}")}
 
 

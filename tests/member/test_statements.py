@@ -32,24 +32,24 @@ def test_statements_in_rotation_are_compiled_at_most_twice(raw, count):
     assert (found, runs >= 3) == (count, True)
 
 
-def test_texts_that_never_come_again_do_not_enlarge_the_cache(raw):
+def test_one_off_statements_do_not_enlarge_the_statement_cache(raw):
     rotate(raw, 600, rounds=1)
     assert kept(raw)[0] == 64
 
 
-def test_the_number_of_statements_is_limited(raw):
+def test_statement_cache_holds_at_most_512_statements(raw):
     rotate(raw, 550, rounds=3)
     assert kept(raw)[0] == 512
 
 
 @pytest.mark.slow
-def test_their_memory_is_limited(raw):
+def test_memory_of_the_statement_cache_is_limited(raw):
     rotate(raw, 100, rounds=3, column=LARGE)
     assert 8 * MIB < kept(raw)[1] <= 17 * MIB  # a statement grows a little when it runs
 
 
 @pytest.mark.release
-def test_growth_has_its_own_limit_in_the_member_and_ends_with_the_connection(raw, connect):
+def test_statement_caches_share_a_memory_limit_and_are_freed_on_disconnect(raw, connect):
     with ExitStack() as stack:
         clients = [stack.enter_context(connect()) for _ in range(80)]
         for client in clients:

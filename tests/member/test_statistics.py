@@ -27,7 +27,9 @@ def entries(client):
     "sql",
     ["PRAGMA optimize", "pragma 'MAIN'.Optimize(0x10002)", "PRAGMA optimize = 2", "/**/ analyze"],
 )
-def test_statistics_reach_kept_statements_and_copies(db, connect, victim, database, sql):
+def test_new_statistics_change_the_plans_of_kept_statements_and_replica_reads(
+    db, connect, victim, database, sql
+):
     db.execute("ANALYZE sqlite_schema")  # else the new table sqlite_stat1 would change the schema
     other = connect()
     with RawClient(victim.address) as reader:
@@ -56,7 +58,7 @@ def test_statistics_reach_kept_statements_and_copies(db, connect, victim, databa
         ("SELECT * FROM pragma_optimize(0x10002)", []),
     ],
 )
-def test_masks_that_change_nothing(db, sql, rows):
+def test_optimize_with_a_dry_run_or_no_op_mask_writes_nothing(db, sql, rows):
     before = entries(db)
     assert db.query(sql) == rows
     db.query(f"EXPLAIN {sql}")
@@ -64,7 +66,7 @@ def test_masks_that_change_nothing(db, sql, rows):
     assert entries(db) == before
 
 
-def test_it_writes_only_after_a_tenfold_change(db):
+def test_optimize_reanalyzes_only_after_a_tenfold_change_in_rows(db):
     db.execute("PRAGMA optimize")
     db.execute(add_rows(1000))
     before = entries(db)
@@ -77,7 +79,7 @@ def test_it_writes_only_after_a_tenfold_change(db):
         assert db.query("PRAGMA optimize(-1)") == []
 
 
-def test_it_takes_samples_with_any_mask(db):
+def test_optimize_samples_rows_whatever_its_mask(db):
     db.execute(add_rows(10_000))
     db.execute("CREATE TABLE log AS SELECT * FROM orders")
     db.execute("CREATE INDEX few ON log (id) WHERE id <= 3")
@@ -94,7 +96,7 @@ def test_it_takes_samples_with_any_mask(db):
     assert db.query("PRAGMA optimize(-1)") == []
 
 
-def test_all_kinds_of_tables(db):
+def test_optimize_gathers_the_same_statistics_as_analyze_for_all_table_kinds(db):
     db.execute("""
         CREATE TABLE "it's ""odd"" %s" (a PRIMARY KEY, b UNIQUE) WITHOUT ROWID;
         INSERT INTO "it's ""odd"" %s" VALUES (1, 2);
@@ -114,7 +116,7 @@ def test_all_kinds_of_tables(db):
     assert db.query(STATISTICS) == [("empty", "some", "0 0"), *gathered]
 
 
-def test_rows_of_different_lengths_are_no_change(db):
+def test_uneven_row_sizes_do_not_make_optimize_reanalyze(db):
     db.execute(
         "CREATE TABLE notes AS SELECT zeroblob(iif(id < 3, 3000, 50)) FROM orders NOT INDEXED"
     )
@@ -123,7 +125,7 @@ def test_rows_of_different_lengths_are_no_change(db):
 
 
 @pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-def test_beside_a_writer(db, connect, begin):
+def test_optimize_is_skipped_while_another_writer_holds_the_lock(db, connect, begin):
     writer = connect()
     writer.execute("BEGIN IMMEDIATE")
     db.execute(begin)
@@ -137,7 +139,7 @@ def test_beside_a_writer(db, connect, begin):
 
 
 @pytest.mark.parametrize("before", ["PRAGMA query_only = ON", "BEGIN; SELECT * FROM orders"])
-def test_a_connection_that_cannot_write(db, connect, before):
+def test_optimize_does_nothing_on_a_connection_that_cannot_write(db, connect, before):
     other = connect()
     db.execute(before)
     other.execute(add_rows(1))
@@ -147,7 +149,7 @@ def test_a_connection_that_cannot_write(db, connect, before):
 
 
 @pytest.mark.parametrize(("end", "index"), [("COMMIT", "by_customer"), ("ROLLBACK", "by_status")])
-def test_within_a_transaction(db, connect, end, index):
+def test_optimize_commits_or_rolls_back_with_its_transaction(db, connect, end, index):
     other = connect()
     db.execute(f"BEGIN; {add_rows(7)}; PRAGMA optimize")
     assert db.query("SELECT changes(), last_insert_rowid()") == [(7, 1007)]
@@ -158,7 +160,7 @@ def test_within_a_transaction(db, connect, end, index):
 
 @pytest.mark.parametrize("sql", ["PRAGMA optimize", "ANALYZE"])
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
-def test_between_changes_of_a_full_text_table(db, module, sql):
+def test_analyze_between_full_text_writes_keeps_the_index_intact(db, module, sql):
     found = "SELECT rowid FROM f WHERE f MATCH 'word'"
     db.execute(f"CREATE VIRTUAL TABLE f USING {module}(a); ANALYZE sqlite_schema; BEGIN")
     db.execute("INSERT INTO f (rowid, a) VALUES (1, 'word')")
@@ -170,7 +172,7 @@ def test_between_changes_of_a_full_text_table(db, module, sql):
     assert db.query("PRAGMA integrity_check") == [("ok",)]
 
 
-def test_the_guards_of_the_schema_stay(db):
+def test_schema_stays_write_protected_after_optimize(db):
     db.execute("PRAGMA optimize")
     version = db.query("PRAGMA schema_version")
     db.execute("PRAGMA schema_version = 1; PRAGMA writable_schema = ON")
@@ -179,7 +181,7 @@ def test_the_guards_of_the_schema_stay(db):
         db.execute("DELETE FROM sqlite_schema")
 
 
-def test_statistics_that_were_written_by_hand(db, connect):
+def test_manually_edited_statistics_reach_other_connections(db, connect):
     other = connect()
     db.execute("ANALYZE")
     assert index_of(other.query(PLAN)) == "by_customer"

@@ -51,7 +51,7 @@ def playing():
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_members_have_what_sqlite_has(playing, name):
+def test_transactions_that_spill_pages_give_the_same_data_as_plain_sqlite(playing, name):
     writer, other = playing.writers[name]
     for sql in SCRIPTS[name]:
         writer.run(sql)

@@ -18,5 +18,5 @@ SEED = int(os.environ["SEED"]) if "SEED" in os.environ else None if "MINUTES" in
 
 
 @pytest.mark.timeout(SECONDS + 300)
-def test_random_transactions_among_restarts():
+def test_random_transactions_among_restarts_match_plain_sqlite():
     assert fuzz(SECONDS, SEED)

@@ -52,7 +52,7 @@ class Writer(threading.Thread):
 
 
 @pytest.mark.timeout(600)
-def test_each_successor_takes_writes() -> None:
+def test_each_new_leader_accepts_writes_after_the_old_one_is_killed() -> None:
     def wait_for_a_write() -> None:
         now = time.monotonic()
         wait_until(lambda: any(writer.began_at > now for writer in writers), PATIENCE)

@@ -47,7 +47,7 @@ def member(tmp_path_factory):
 
 @pytest.mark.root
 @pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
-def test_they_are_in_the_data_directory_and_go_with_their_connection(member, database, sql):
+def test_temporary_files_are_in_the_data_directory_and_vanish_on_disconnect(member, database, sql):
     before = nameless(member.pid)  # the files of the test before may still be open
 
     def new_folders():
@@ -62,7 +62,7 @@ def test_they_are_in_the_data_directory_and_go_with_their_connection(member, dat
 
 
 @pytest.mark.root
-def test_what_they_hold_comes_back(member, database):
+def test_data_round_trips_through_temporary_files(member, database):
     with closing(connect(member.address, database, autocommit=True)) as db:
         db.execute(TABLE.format(5000))
         db.execute("CREATE TABLE t AS SELECT * FROM u")
@@ -76,7 +76,7 @@ def test_what_they_hold_comes_back(member, database):
 
 @pytest.mark.root
 @pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
-def test_they_leave_the_member_its_space(member, database, sql):
+def test_temporary_files_cannot_use_the_reserved_disk_space(member, database, sql):
     with closing(connect(member.address, database, autocommit=True)) as db:
         db.execute("CREATE TABLE t (a)")
         with pytest.raises(OperationalError, match="64 MiB have to stay free") as caught:
@@ -89,7 +89,7 @@ def test_they_leave_the_member_its_space(member, database, sql):
 
 
 @pytest.mark.root
-def test_the_system_has_no_room_for_them(tmp_path_factory):
+def test_big_sorts_and_rewrites_work_with_a_tiny_system_tmpdir(tmp_path_factory):
     """As in a container with a small /tmp."""
     small = tmp_path_factory.mktemp("system") / "small"
     with (
@@ -103,7 +103,7 @@ def test_the_system_has_no_room_for_them(tmp_path_factory):
 
 
 @pytest.mark.root
-def test_another_folder_that_is_full(tmp_path, monkeypatch):
+def test_full_sqlite_tmpdir_fails_the_statement_and_is_named_in_the_error(tmp_path, monkeypatch):
     monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "small"))
     with (
         tmpfs(tmp_path / "small", 8 * MIB),
@@ -115,7 +115,7 @@ def test_another_folder_that_is_full(tmp_path, monkeypatch):
         assert len(db.execute(SORT.format(5000)).fetchall()) == 5000
 
 
-def test_another_folder_that_is_missing(tmp_path, monkeypatch):
+def test_missing_sqlite_tmpdir_prevents_startup(tmp_path, monkeypatch):
     monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "missing"))
     with pytest.raises(NodeStartError, match=f"SQLITE_TMPDIR is {tmp_path}/missing, which is not"):
         LocalCluster(1).start()

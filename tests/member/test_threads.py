@@ -21,7 +21,7 @@ ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x <
 FEW = 8
 
 
-def test_a_statement_that_is_short_at_first(raw):
+def test_statement_returns_correct_rows_whether_it_runs_briefly_or_long(raw):
     """It may begin in one thread and go on in another; the result is the same."""
     for rows in (3, 3, 3, 30_000, 3, 30_000):
         found = raw.query(f"{ROWS} SELECT x, hex(x) FROM c", rows)
@@ -39,7 +39,7 @@ def test_a_statement_that_is_short_at_first(raw):
         "SELECT length(hex(zeroblob(? * 100)))",
     ],
 )
-def test_others_are_served_meanwhile(raw, connect, sql):
+def test_long_statement_runs_and_other_clients_are_served_meanwhile(raw, connect, sql):
     raw.execute(f"INSERT INTO t(a) {ROWS} SELECT x FROM c", 300_000)
     for _ in range(3):
         raw.query(sql, 1)
@@ -74,7 +74,9 @@ def in_a_transaction(client, sql):
     ],
     ids=["temporary", "prepared", "in a transaction"],
 )
-def test_a_statement_that_was_short_before_a_change_of_the_schema(raw, connect, change, sql):
+def test_statement_slowed_by_a_schema_change_does_not_block_other_clients(
+    raw, connect, change, sql
+):
     raw.execute("CREATE TABLE log (a)")
     insert = "INSERT INTO t(a) VALUES (1)"
     for _ in range(8):
@@ -84,7 +86,7 @@ def test_a_statement_that_was_short_before_a_change_of_the_schema(raw, connect, 
 
 
 @pytest.mark.release
-def test_a_new_trigger_that_is_slow_for_some_rows_only(raw, connect):
+def test_trigger_that_is_slow_for_some_rows_does_not_block_other_clients(raw, connect):
     insert = "INSERT INTO t(a) VALUES (?)"
     trigger = f"CREATE TRIGGER slow AFTER INSERT ON t WHEN new.a BEGIN {SLOW}; END"
     for change in "SELECT 1", trigger:
@@ -96,7 +98,7 @@ def test_a_new_trigger_that_is_slow_for_some_rows_only(raw, connect):
 
 
 @pytest.mark.release
-def test_vacuum_after_it_was_short(raw, connect):
+def test_slow_vacuum_after_fast_ones_does_not_block_other_clients(raw, connect):
     for _ in range(8):
         raw.execute("VACUUM")
     raw.execute(f"INSERT INTO t(a) {ROWS} SELECT randomblob(3000) FROM c", 20_000)
@@ -159,7 +161,7 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database
 
 
 @pytest.mark.release
-def test_many_clients_read_a_large_schema(raw, connect):
+def test_member_stays_responsive_while_many_clients_read_a_large_schema(raw, connect):
     make_tables(raw)
     clients = [connect() for _ in range(60)]
     raw.query("SELECT 1")  # now it has the schema

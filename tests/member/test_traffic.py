@@ -101,7 +101,7 @@ def test_no_plain_text_is_sent(watched, build_extension, method):
         assert not any(word.encode() in each for each in streams)
 
 
-def test_members_encrypt_once_open_is_not_the_first_line(watched, caplog):
+def test_members_encrypt_replication_once_a_secret_is_listed_before_open(watched, caplog):
     caplog.set_level(logging.INFO, "dqlite_node")
     replace_secrets(watched.file, OPEN, OLD)
     leader, standby = watched.start(), watched.start()

@@ -15,7 +15,7 @@ WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 5000)
 SELECT zeroblob(500) FROM c"""
 
 
-def test_a_copy_while_the_log_crosses_the_page_that_sqlite_never_uses(database, build_extension):
+def test_dump_works_for_a_database_that_spans_the_lock_byte_page(database, build_extension):
     """It is the one at 1 GiB; here at 64 KiB."""
     extension = build_extension("""
         sqlite3_test_control(SQLITE_TESTCTRL_PENDING_BYTE, 1 << 16);
@@ -31,7 +31,7 @@ def test_a_copy_while_the_log_crosses_the_page_that_sqlite_never_uses(database, 
         assert len(copy.files[0][1]) > 100_000
 
 
-def test_a_copy_after_vacuum(raw, connect, database):
+def test_dump_after_vacuum_has_the_reduced_size(raw, connect, database):
     for _ in range(5):
         raw.execute(FILL)
         raw.execute("DELETE FROM t")

@@ -21,7 +21,7 @@ def padded(data):
 
 @pytest.mark.parametrize("declared", ["BOOLEAN", "DATE", "DATETIME", "timestamp", "TEXT"])
 @pytest.mark.parametrize("value", [None, "true", "", "2020-01-01", 1.5, float("inf"), b"\1", 1])
-def test_a_value_of_any_type(raw, declared, value):
+def test_value_is_returned_as_stored_whatever_the_declared_column_type(raw, declared, value):
     raw.execute(f"CREATE TABLE p (v {declared})")
     raw.execute("INSERT INTO p VALUES (?)", value)
     ((plain, found),) = raw.query("SELECT +v, v FROM p")

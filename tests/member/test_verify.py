@@ -95,7 +95,7 @@ def change(db, chance):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_they_are_those_of_the_pages_wherever_these_are(member, seed):
+def test_checksums_match_the_database_at_the_requested_entry_despite_later_writes(member, seed):
     """In the cache, the overflow or the file; or held, since later commits have reached that."""
     db, client, asker = member
     chance = random.Random(seed)
@@ -107,7 +107,7 @@ def test_they_are_those_of_the_pages_wherever_these_are(member, seed):
         assert asker.checksums(token) == {"app": expected}
 
 
-def test_an_entry_ahead_is_waited_for(member):
+def test_checksum_request_for_a_future_log_entry_waits_for_that_entry(member):
     db, client, asker = member
     asker.request(ahead=1)
     assert asker.state() == "waiting"
@@ -117,7 +117,7 @@ def test_an_entry_ahead_is_waited_for(member):
     assert asker.checksums() == {"app": expected}
 
 
-def test_an_entry_that_was_passed_has_none(member):
+def test_checksum_request_for_a_past_log_entry_returns_no_checksums(member):
     _, _, asker = member
     asker.request(ahead=-1)
     assert (asker.state(), asker.listed()) == ("passed", None)
@@ -136,14 +136,14 @@ def test_a_database_that_is_removed_meanwhile_ends_the_request(member):
     assert list(asker.checksums()) == ["app"]
 
 
-def test_requests_that_nobody_ends_are_bounded(member):
+def test_number_of_pending_checksum_requests_is_bounded(member):
     _, _, asker = member
     for token in range(100):
         asker.request(ahead=1000, token=token)
     assert 0 < [asker.state(token) for token in range(100)].count("waiting") <= 16
 
 
-def test_copies_are_equal_under_writers_of_all_kinds():
+def test_verify_finds_no_differences_under_concurrent_writes_and_drops():
     stop, found = threading.Event(), []
 
     def has_verified_enough():
@@ -175,7 +175,7 @@ def test_copies_are_equal_under_writers_of_all_kinds():
     assert not [each for each in found if each.has_differences]
 
 
-def test_a_comparison_ends_under_a_steady_writer_beside_silent_members():
+def test_verify_finishes_despite_constant_writes_and_unresponsive_members():
     with (
         LocalCluster(3, **PATIENT) as cluster,
         Client(cluster.addresses[0]) as client,
@@ -195,7 +195,7 @@ def test_a_comparison_ends_under_a_steady_writer_beside_silent_members():
         assert comparison.result().compared == (cluster.addresses[0],)
 
 
-def test_a_member_of_another_program_is_left_out():
+def test_verify_skips_a_plain_libdqlite_member():
     with beside_plain(3) as cluster, Client(cluster.addresses) as client:
         found = client.verify()
     assert (set(found.compared), found.has_differences) == (set(cluster.addresses[:2]), False)

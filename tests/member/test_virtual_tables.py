@@ -40,7 +40,7 @@ def test_an_r_tree_is_read_after_a_change_of_the_schema(raw, connect, sql):
 
 
 @pytest.mark.parametrize("kind", [Request.READ, Request.LONG_READ])
-def test_an_r_tree_is_read_in_a_copy(raw, connect, database, kind):
+def test_replica_read_can_query_an_r_tree(raw, connect, database, kind):
     reader = connect()
     assert reader.read_copy(database, SEARCH, kind=kind) == [(1,)]
     raw.execute("CREATE TABLE other (a)")
@@ -48,7 +48,7 @@ def test_an_r_tree_is_read_in_a_copy(raw, connect, database, kind):
 
 
 @pytest.mark.parametrize("sql", ["SAVEPOINT s", "COMMIT"])
-def test_a_query_at_which_a_full_text_table_writes_keeps_the_transaction(raw, sql):
+def test_savepoint_or_commit_sent_as_a_query_keeps_pending_full_text_writes(raw, sql):
     raw.execute("CREATE VIRTUAL TABLE texts USING fts5 (body)")
     for _ in range(8):  # from its sixth use on, a short statement runs in the event loop
         raw.query("BEGIN")
@@ -68,7 +68,7 @@ static void run(sqlite3_context *context, int count, sqlite3_value **values)
 """
 
 
-def test_a_write_that_a_select_runs_is_refused(build_extension):
+def test_function_that_writes_inside_a_select_is_refused(build_extension):
     add = 'return sqlite3_create_function(db, "run", 1, SQLITE_UTF8, 0, run, 0, 0);'
     with (
         LocalCluster(1, extensions=[build_extension(add, WRITE)]) as cluster,

@@ -19,7 +19,7 @@ writes = pytest.mark.parametrize("write", [INSERT, RETURNING], ids=["result", "r
 
 
 @writes
-def test_the_client_says_for_how_long(raw, connect, write):
+def test_write_waits_for_the_lock_as_long_as_its_clients_busy_timeout(raw, connect, write):
     patient, hasty, silent = connect(patience=60_000), connect(patience=50), connect()
     raw.execute("BEGIN IMMEDIATE")
     patient.send(*write)
@@ -33,7 +33,7 @@ def test_the_client_says_for_how_long(raw, connect, write):
 
 
 @writes
-def test_a_wait_is_cancelled(raw, connect, database, write):
+def test_wait_for_the_write_lock_can_be_cancelled(raw, connect, database, write):
     client = connect(patience=60_000)
     ((number,),) = client.query("SELECT dqlite_session()")
     raw.execute("BEGIN IMMEDIATE")
@@ -58,7 +58,7 @@ def test_a_wait_is_cancelled(raw, connect, database, write):
         "DROP TABLE IF EXISTS u",
     ],
 )
-def test_what_writes_nothing_does_not_wait(raw, connect, sql):
+def test_no_op_statement_does_not_wait_for_the_write_lock(raw, connect, sql):
     """As in SQLite: programs begin with such statements, some with a time limit of 0."""
     raw.execute("CREATE INDEX t_a ON t (a)")
     raw.execute("BEGIN IMMEDIATE")
@@ -95,7 +95,9 @@ def test_a_script_waits_where_it_begins_to_write(raw, connect):
         ("TRIGGER u AFTER INSERT ON t BEGIN SELECT 1; END", "DROP TRIGGER IF EXISTS u", "BEGIN"),
     ],
 )
-def test_what_another_client_has_just_made(raw, connect, made, sql, begin):
+def test_ddl_on_an_object_just_created_by_another_client_is_busy_only_once(
+    raw, connect, made, sql, begin
+):
     """SQLite notices it when the statement runs, too late to wait. So the client repeats it."""
     client = connect()
     client.query("SELECT * FROM t")
@@ -106,7 +108,7 @@ def test_what_another_client_has_just_made(raw, connect, made, sql, begin):
     client.execute(sql)
 
 
-def test_a_connection_makes_a_trigger_anew(raw):
+def test_trigger_can_be_dropped_and_recreated_with_the_same_statements(raw):
     """The first DROP finds nothing. What SQLite has compiled for it does not serve the second."""
     for _ in range(2):
         raw.execute("DROP TRIGGER IF EXISTS u")

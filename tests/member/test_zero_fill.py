@@ -73,6 +73,6 @@ def test_a_small_commit_takes_one_flush(ext4, member, db):
     assert min(counts) == 1  # a checkpoint may add its own to some
 
 
-def test_large_writes_are_not_doubled(member, db):
+def test_segments_are_not_zero_filled_during_large_writes(member, db):
     _, spare, *_ = use_up_first_segments(member, db, 1_000_000)
     assert not is_written(spare)

@@ -49,7 +49,7 @@ def test_foreign_keys_that_are_off_are_reported_once(make_engine, caplog):
 
 
 @pytest.mark.parametrize("chosen", ["url", "event"])
-def test_foreign_keys_that_somebody_has_chosen(make_engine, caplog, chosen):
+def test_explicit_foreign_keys_setting_suppresses_the_warning(make_engine, caplog, chosen):
     engine = make_engine("&foreign_keys=false" if chosen == "url" else "")
     if chosen == "event":
         sa.event.listen(
@@ -68,7 +68,7 @@ def test_the_check_for_foreign_keys_takes_no_lock(make_engine, caplog):
     assert count_warnings(caplog) == 1
 
 
-def test_a_key_that_is_added_later(db, caplog):
+def test_foreign_key_added_by_alter_table_warns_that_enforcement_is_off(db, caplog):
     with db.begin() as connection:
         connection.exec_driver_sql('CREATE TABLE t (id INTEGER PRIMARY KEY, " references ")')
         assert count_warnings(caplog) == 0
@@ -76,7 +76,7 @@ def test_a_key_that_is_added_later(db, caplog):
     assert count_warnings(caplog) == 1
 
 
-def test_defaults_that_cannot_run(db, caplog):
+def test_default_that_calls_an_unknown_function_logs_a_warning(db, caplog):
     with db.begin() as connection:
         run = connection.exec_driver_sql
         run("CREATE TABLE t (a DEFAULT (date('now')), b DEFAULT (nextval('s')), c DEFAULT 'f()')")
@@ -90,7 +90,7 @@ def test_defaults_that_cannot_run(db, caplog):
     assert "(now()) of column d" in second
 
 
-def test_a_migration_that_suspends_keys_is_not_warned_of(make_engine, caplog):
+def test_migration_that_suspends_foreign_keys_logs_no_warning(make_engine, caplog):
     def add_table(op):
         op.create_table("other", sa.Column("up", sa.Integer, sa.ForeignKey("parent.id")))
 

@@ -69,14 +69,16 @@ def keys(site):
         (sa.Integer, sa.select(sa.func.count()).select_from(sa.table("t")).scalar_subquery(), 1),
     ],
 )
-def test_a_python_default_fills_the_rows(site, kind, default, stored):
+def test_python_default_of_a_new_column_fills_existing_rows_in_a_rebuild(
+    site, kind, default, stored
+):
     site.script("CREATE TABLE t (b INTEGER); INSERT INTO t VALUES (1)")
     site.batch(add(kind, default=default, nullable=False), relax)
     assert site.rows("SELECT +n FROM t") == [(stored,)]
     assert "DEFAULT" not in site.sql()
 
 
-def test_a_python_default_goes_before_the_servers(site):
+def test_python_default_takes_precedence_over_the_server_default(site):
     site.script("CREATE TABLE t (b INTEGER); INSERT INTO t VALUES (1)")
     more = [sa.Column("m", sa.Integer, default=4)]
     site.batch(add(sa.Integer, default=2, server_default="3"), relax, table_args=more)
@@ -105,13 +107,13 @@ def test_a_python_default_fills_nothing_in_a_batch_that_only_adds(site):
         ),
     ],
 )
-def test_a_narrow_check_goes(site, how):
+def test_wider_check_replaces_the_old_narrow_one(site, how):
     site.script(STATES)
     how(site)
     assert accepts(site, "a", "parked")
 
 
-def test_an_enum_that_was_added_later_becomes_a_string(site):
+def test_changing_an_added_enum_column_to_string_drops_its_check(site):
     site.script("CREATE TABLE t (b INTEGER)")
     site.batch(add(sa.Enum("open", "done", create_constraint=True)))
     assert not accepts(site, "n", "parked")
@@ -145,13 +147,13 @@ def test_a_check_of_copy_from_stays_beside_a_new_one(site):
     assert [accepts(site, "b", value) for value in (0, 5, 9)] == [False, True, False]
 
 
-def test_table_args_has_a_foreign_key(site):
+def test_foreign_key_in_table_args_is_added_to_the_existing_ones(site):
     site.script(f"{PARENT} CREATE TABLE t (a INTEGER REFERENCES p (id), b INTEGER)")
     site.batch(relax, table_args=[sa.ForeignKeyConstraint(["b"], ["p.id"], ondelete="CASCADE")])
     assert sorted(keys(site)) == [("a", "NO ACTION"), ("b", "CASCADE")]
 
 
-def test_reflect_args_removes_the_key_of_a_column(site):
+def test_column_in_reflect_args_loses_its_foreign_key(site):
     site.script(
         f"{PARENT} CREATE TABLE t (a INTEGER REFERENCES p (id), b INTEGER REFERENCES p (id))"
     )
@@ -159,7 +161,7 @@ def test_reflect_args_removes_the_key_of_a_column(site):
     assert keys(site) == [("b", "NO ACTION")]
 
 
-def test_a_column_that_is_added_again_has_its_keys(site):
+def test_column_dropped_and_added_in_one_batch_keeps_its_constraints(site):
     site.script(f"{PARENT} CREATE TABLE t (n INTEGER UNIQUE REFERENCES p (id), b INTEGER)")
     site.batch(lambda batch: batch.drop_column("n"), add(sa.Integer))
     assert keys(site) == [("n", "NO ACTION")]

@@ -212,7 +212,7 @@ def test_the_log_names_a_full_text_table_that_needs_a_rebuild(site, caplog, colu
     assert ("""INSERT INTO "words"("words") VALUES ('rebuild')""" in caplog.text) is warns
 
 
-def test_floats_survive_a_text_and_the_way_back(site):
+def test_floats_round_trip_through_a_text_column(site):
     bits = random.Random(1)
     floats = [struct.unpack("d", bits.randbytes(8))[0] for _ in range(500)]
     floats = [each for each in floats if math.isfinite(each)] + [bits.random() for _ in range(500)]
@@ -278,7 +278,7 @@ def test_a_uuid_loses_its_hyphens_although_the_declaration_stays(site):
     assert site.rows("SELECT c FROM t") == [(ID.hex,)]
 
 
-def test_a_uuid_that_has_become_a_number_is_named(site):
+def test_uuid_stored_as_a_number_is_refused_and_named_in_the_error(site):
     site.script(f"CREATE TABLE t (c UUID); INSERT INTO t VALUES ('{ID.hex}'), ('{9:032}')")
     with pytest.raises(CommandError, match="the value 9,"):
         alter(site, sa.Uuid)
@@ -287,7 +287,7 @@ def test_a_uuid_that_has_become_a_number_is_named(site):
     assert read(site, sa.Uuid) == [ID]
 
 
-def test_a_date_column_may_have_times_already(site):
+def test_date_to_datetime_conversion_keeps_stored_times(site):
     site.script("CREATE TABLE t (c DATE); INSERT INTO t VALUES ('2024-02-29 12:30:05.25')")
     alter(site, sa.DateTime)
     assert read(site, sa.DateTime) == [NOON]
@@ -356,7 +356,7 @@ def test_the_log_says_that_a_null_key_gets_a_number(site, caplog, key):
     assert ("t.c gets a new number" in caplog.text) == (key == "NULL")
 
 
-def test_a_default_becomes_a_boolean_too(site):
+def test_conversion_to_boolean_also_converts_the_default(site):
     site.script("CREATE TABLE t (c TEXT DEFAULT 'false')")
     alter(site, sa.Boolean)
     site.script("INSERT INTO t DEFAULT VALUES")
@@ -382,7 +382,7 @@ def test_decorators_and_variants_count_as_the_type_that_stores_them(site, kind):
     assert read(site, kind, sa.column("c", kind) == NOON) == [NOON]
 
 
-def test_an_interval_is_no_number_of_seconds(site):
+def test_interval_to_integer_conversion_is_refused(site):
     fill(site, sa.Interval, timedelta(seconds=90))
     with pytest.raises(CommandError, match="00:01:30"):
         alter(site, sa.Integer)
@@ -438,7 +438,7 @@ PRICES = "CREATE TABLE t (c NUMERIC(10, 2), v INT); INSERT INTO t VALUES (19.99,
         (sa.func.round(sa.column("c") * 100), [1999, None]),
     ],
 )
-def test_dqlite_using_says_how_to_convert(site, using, expected):
+def test_dqlite_using_expression_computes_the_converted_values(site, using, expected):
     site.script(PRICES)
     alter(site, sa.Integer, dqlite_using=using, postgresql_using="(c * 100)::integer")
     assert read(site, sa.Integer) == expected
@@ -503,14 +503,14 @@ def test_a_plain_cast_of_postgresql_is_accepted(site, using):
 @pytest.mark.parametrize(
     "using", ["round(c * 100)", "c::integer * 100", "v::integer", "c::int IS NULL", "NULL", "'c'"]
 )
-def test_another_postgresql_using_is_refused(site, using):
+def test_postgresql_using_that_is_not_a_plain_cast_is_refused(site, using):
     site.script(PRICES)
     with pytest.raises(CommandError, match=r"t\.c, which has the value 19\.99.*Add dqlite_using"):
         alter(site, sa.Float, postgresql_using=using)
 
 
 @pytest.mark.parametrize("using", ["to_json(c)", 'TO_JSONB("c")::json'])
-def test_to_json_is_a_plain_cast_for_a_number_but_not_for_a_text(site, using):
+def test_postgresql_using_to_json_is_accepted_for_numbers_but_not_for_text(site, using):
     fill(site, sa.Float, 5800.77)
     alter(site, sa.JSON, postgresql_using=using)
     assert read(site, sa.JSON) == [5800.77]
@@ -520,7 +520,7 @@ def test_to_json_is_a_plain_cast_for_a_number_but_not_for_a_text(site, using):
 
 
 @pytest.mark.parametrize("using", ["c <> 0", "(c != 0)::boolean", "c = 1"])
-def test_a_comparison_is_a_plain_cast_for_0_and_1(site, using):
+def test_postgresql_using_comparison_is_accepted_only_for_values_0_and_1(site, using):
     fill(site, sa.Integer, 0, 1, 2)
     with pytest.raises(CommandError, match="the value 2,"):
         alter(site, sa.Boolean, postgresql_using=using)
@@ -538,7 +538,7 @@ def test_postgresql_using_only_warns_on_an_empty_table(site, caplog):
     assert "BOOLEAN" in site.sql()
 
 
-def test_nullif_of_an_empty_text_is_a_cast_if_no_row_has_one(site):
+def test_postgresql_using_nullif_is_accepted_only_without_empty_strings(site):
     site.script("CREATE TABLE t (c TEXT); INSERT INTO t VALUES ('[1]'), ('')")
     with pytest.raises(CommandError, match="it has the value ''"):
         alter(site, sa.JSON, postgresql_using="nullif(c,'')::json")
