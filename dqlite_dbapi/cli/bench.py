@@ -31,6 +31,7 @@ def _measure(jobs: Sequence[Callable[[], object]], count: int) -> tuple[str, str
     started = time.perf_counter()
     with ThreadPoolExecutor(len(jobs)) as pool:
         times = sorted(chain.from_iterable(pool.map(durations, jobs)))
+
     rate = len(times) / (time.perf_counter() - started)
     return f"{statistics.median(times):.3f}", f"{times[int(len(times) * 0.95)]:.3f}", f"{rate:.0f}"
 
@@ -50,16 +51,19 @@ def bench(url: Options, count: int, connections: int) -> None:
     table = Table("", "median ms", "95 % below ms", "calls/s")
     name = f"dqlite_bench_{secrets.token_hex(8)}"
     insert = f"INSERT INTO {name} (value) VALUES (?)"  # noqa: S608 - our own name
+
     with ExitStack() as stack:
         clients = [
             stack.enter_context(closing(connect(url, autocommit=True))) for _ in range(connections)
         ]
         clients[0].execute(f"CREATE TABLE {name} (id INTEGER PRIMARY KEY, value TEXT)")
         stack.callback(clients[0].execute, f"DROP TABLE IF EXISTS {name}")
+
         reads = [partial(lambda db: db.execute("SELECT 1").fetchone(), each) for each in clients]
         writes = [partial(each.execute, insert, ("x" * 100,)) for each in clients]
         table.add_row("connect", *_measure([lambda: connect(url).close()], max(count // 10, 1)))
         for threads, suffix in ((1, ""), (connections, f", {connections} connections")):
             table.add_row(f"SELECT 1{suffix}", *_measure(reads[:threads], count))
             table.add_row(f"INSERT{suffix}", *_measure(writes[:threads], count))
+
     Console(width=None if Console().is_terminal else 160).print(table)

@@ -37,6 +37,7 @@ def drop_database(url: Options, name: str, yes: bool, if_exists: bool, force: bo
         )
     if not yes and not sys.stdin.isatty():
         raise click.UsageError(f"removing the database {name!r} needs --yes, or a terminal")
+
     with Client(url) as client:
         if not yes:
             _confirm(client, name)
@@ -47,14 +48,16 @@ def drop_database(url: Options, name: str, yes: bool, if_exists: bool, force: bo
 
 
 def _confirm(client: Client, name: str) -> None:
-    """Show what is about to be removed, and where; `ClickException` unless the user agrees."""
+    """Show what will be removed, and where. Raises `ClickException` unless the user agrees."""
     try:
         size = client.databases().get(name)
     except NotSupportedError:  # another program hosts the leader
         size = None
+
     what = f"the database {name!r}" + ("" if size is None else f" ({size:,} bytes)")
     members = ", ".join(member.address for member in client.cluster())
     say(f"This removes {what} from {members}.", err=True)
+
     answer = click.prompt("Type its name to confirm", default="", show_default=False, err=True)
     if answer != name:
         raise click.ClickException(f"nothing was removed: {printable(answer)!r} is not {name!r}")

@@ -20,7 +20,12 @@ from dqlite_dbapi.cli.url_argument import UrlCommand
 from dqlite_dbapi.errors import AuthenticationError, Error
 from dqlite_dbapi.util.redaction import shown_url
 
-DONE, FAILED, UNAVAILABLE, UNKNOWN, USAGE, INTERRUPTED = 0, 1, 3, 4, 64, 130
+DONE = 0
+FAILED = 1
+UNAVAILABLE = 3
+UNKNOWN = 4
+USAGE = 64
+INTERRUPTED = 130
 _MAX_MESSAGE = 3000  #: characters of a message
 #: Messages may quote a URL, with its password, that was passed in place of a file or a command.
 _URL = re.compile(r"dqlite[\w+]*:/\S+")
@@ -47,6 +52,7 @@ def explain(error: Exception) -> tuple[str, int]:
         if sys.platform == "win32" and error.name in sys.stdlib_module_names:
             return f"this command needs Linux: Windows has no module {error.name}", USAGE
         return f"{error.name} is missing: pip install 'dqlite-python[cli]'", USAGE
+
     assert isinstance(error, OSError)  # noqa: S101 - nothing else is caught
     reason = str(error.strerror or error)
     return f"{error.filename}: {reason}" if error.filename else reason, FAILED
@@ -59,12 +65,12 @@ def _with_cli_flags(error: Error) -> str:
     """
     hint = error.hint or ""
     option = re.compile(r"(?<![^\s(`])(\w+)=(?:True\b|'([^']*)')")
-    return error.details.replace(
-        hint,
-        option.sub(lambda match: " ".join(
-            filter(None, (f"--{match[1].replace('_', '-')}", match[2]))
-        ), hint),
-    )  # fmt: skip
+
+    def as_flag(match: re.Match[str]) -> str:
+        flag = f"--{match[1].replace('_', '-')}"
+        return f"{flag} {match[2]}" if match[2] else flag
+
+    return error.details.replace(hint, option.sub(as_flag, hint))
 
 
 def _one_line(text: str) -> str:
@@ -101,6 +107,7 @@ class Commands(click.Group):
         extra["windows_expand_args"] = False  # click would replace %path% in a LIKE pattern
         if not extra.pop("standalone_mode", True):
             return super().main(args, prog_name, standalone_mode=False, **extra)
+
         _configure_output()
         try:
             status = super().main(args, prog_name, standalone_mode=False, **extra)
@@ -111,4 +118,5 @@ class Commands(click.Group):
         except click.Abort:
             say("dqlite-py: interrupted", err=True)
             status = INTERRUPTED
+
         sys.exit(status if isinstance(status, int) else DONE)

@@ -72,10 +72,12 @@ def _write_table(names: Sequence[str], rows: Rows, out: TextIO) -> None:
     widths = [0] * len(names)
     remaining = chain([names], rows)
     with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY) as spool:
+        # The widths are known only after the last row, so the rows wait in the spool.
         while lines := [list(map(cell, row)) for row in islice(remaining, 100)]:
             columns = zip(widths, zip(*lines, strict=True), strict=True)
             widths = [max(size, *map(width, column)) for size, column in columns]
             spool.write("".join("\t".join(line) + "\n" for line in lines).encode())
+
         rule = "".join(f"+{'-' * (size + 2)}" for size in widths) + "+\n"
         spool.seek(0)
         for number, line in enumerate(spool):
@@ -112,7 +114,8 @@ def markdown_message(text: str) -> str:
         word = match[0]
         if match[1] or not ("$" in word or _MARKUP.search(word)):
             return word
-        fence, blank = "`" * (word.count("`") + 1), " " * ("`" in word)
+        fence = "`" * (word.count("`") + 1)
+        blank = " " if "`" in word else ""
         return f"{fence}{blank}{word}{blank}{fence}"
 
     return _WORD.sub(as_text, printable(text))
@@ -160,12 +163,16 @@ def write_csv(
     # Before Python 3.13, the writer puts a value with a CR in quotes only if lines end with one.
     quoting: Any = csv.QUOTE_ALL if quotes_all else csv.QUOTE_MINIMAL
     writer = csv.writer(_LfWriter(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
-    is_tty = is_quiet = out.isatty()
-    for number, row in enumerate(chain([names] * has_header, rows), 1):
+    is_tty = out.isatty()
+    is_quiet = is_tty  # no note on a terminal, and at most one elsewhere
+    header = [names] if has_header else []
+
+    for number, row in enumerate(chain(header, rows), 1):
         line = writer.writerow([
             cell(value) if isinstance(value, bytes) or (is_tty and value is not None) else value
             for value in row
         ])  # fmt: skip
+
         if is_quiet or not _SIGN(line):
             continue
         for value in row:

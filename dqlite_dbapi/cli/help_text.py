@@ -38,7 +38,8 @@ def argument(name: str, text: str, **attributes: Any) -> Callable[[Command], Com
 class _OptionWithDefault(click.Option):
     def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
         """Leave out the parentheses that click puts around a default in words."""
-        record, words = super().get_help_record(ctx), self.show_default
+        record = super().get_help_record(ctx)
+        words = self.show_default
         return record and (record[0], record[1].replace(f"default: ({words})", f"default: {words}"))
 
 

@@ -129,11 +129,13 @@ def load(url: Options, script: Path, encoding: str | None, **options: Any) -> No
     }
     is_csv = script.suffix.lower() in SUFFIXES or "separator" in explicit
     for_csv = {name: options.pop(name) for name in _CSV_ONLY}
+
     for name in explicit:
         if is_csv != (name in for_csv):
             flag = {"types": "type", "extensions": "extension"}.get(name, name.replace("_", "-"))
             only = "SQL scripts" if is_csv else "CSV files"
             raise click.UsageError(f"--{flag} is for {only} only, and {script.name} is not one")
+
     if is_csv:
         table = for_csv.pop("table") or script.stem
         _load_csv(url, script, table, csv_from_flags(encoding=encoding, **for_csv))
@@ -148,6 +150,7 @@ def _load_csv(url: Options, path: Path, table: str, options: CsvOptions) -> None
         except KeyboardInterrupt:
             say("dqlite-py: to add the other rows, run the same command again", err=True)
             raise
+
     for note in result.notes:
         say(f"dqlite-py: {note}", err=True)
     resumed = f", {result.resumed} of them before an interruption" if result.resumed else ""

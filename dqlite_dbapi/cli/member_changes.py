@@ -10,7 +10,7 @@ ROLES = tuple(role.name.lower() for role in Role)
 
 
 def role(name: str) -> Role:
-    """Return the role called `name`; raises `BadParameter` for an unknown name."""
+    """Return the role called `name`. Raises `BadParameter` for an unknown name."""
     if name.lower() not in ROLES:
         raise click.BadParameter(f"unknown role {name!r}; use one of {', '.join(ROLES)}")
     return Role[name.upper()]

@@ -23,6 +23,7 @@ def progress(title: str, unit: str, *, stays: bool = True) -> Iterator[Callable[
     if not sys.stderr.isatty() or not find_spec("rich"):
         yield lambda done, total, title=title: None
         return
+
     from rich import progress
     from rich.console import Console
 
@@ -44,7 +45,8 @@ def showing_commits(connection: Connection[Any]) -> Iterator[None]:
 
         def show(commit: LargeCommit) -> None:
             nonlocal report
-            report = report or stack.enter_context(progress("commit", "bytes", stays=False))
+            if report is None:
+                report = stack.enter_context(progress("commit", "bytes", stays=False))
             report(commit.sent, commit.size)
 
         connection.executor.on_progress = show if sys.stderr.isatty() else None

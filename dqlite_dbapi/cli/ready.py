@@ -43,6 +43,7 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
     with Client(url) as client:
         health = first_health(client, timeout)
         addresses = url.addresses or store_of(url).given[:1]
+
         while True:
             reasons = _why_not_ready(health, addresses)
             if wait is not None and not reasons:
@@ -53,6 +54,7 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
                 _check_login(url, timeout)
             time.sleep(_POLL_INTERVAL)
             health = client.health(timeout)
+
     for reason in reasons:
         say(reason)
     return FAILED if reasons else DONE
@@ -69,6 +71,7 @@ def _why_not_ready(health: Health, addresses: Sequence[str]) -> list[str]:
             reasons.append(f"{address} is not in the list of the members, which are {known}")
         elif not member.takes_part:
             reasons.append(f"{address} is not ready: {member.error or describe_member(member)}")
+
     if health.leader is None and (health.is_known or not reasons):
         is_hidden = health.is_out_of_reach
         reasons.append(
@@ -79,14 +82,17 @@ def _why_not_ready(health: Health, addresses: Sequence[str]) -> list[str]:
 
 def _why_still_forming(health: Health, addresses: Sequence[str]) -> list[str]:
     """Say what a new cluster waits for, or which members lack a vote that the cluster needs."""
-    if waiting := [each.trouble for each in health.members if NOT_SERVING_YET in each.trouble]:
+    waiting = [each.trouble for each in health.members if NOT_SERVING_YET in each.trouble]
+    if waiting:
         return waiting
+
     available = sum(member.takes_part for member in health.members)
     largest_odd = available if available % 2 else available - 1
     # A leader that is a plain `Node` has no such setting, and promotes no member.
     promotes = any(each.is_leader and "voters" in each.settings for each in health.members)
     if not promotes or health.voters >= min(health.voters_wanted or 0, largest_odd):
         return []
+
     requested = {address.lower() for address in addresses}
     return [
         f"{member.address} is not a voter yet"

@@ -51,6 +51,7 @@ def _ensure_link(file: Path, url: str) -> None:
             f"{file} has data of its own: move it with"
             f" `dqlite-py link {shell_words(file, shown_url(url))}`, or rename it"
         )
+
     try:
         write_link(file, url, is_kept=False)
     except FileNotFoundError:
@@ -97,8 +98,10 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
         mapping[str(file)] = url
     if mapping:
         os.environ[VARIABLE] = json.dumps(mapping)
+
     paths = [str(_STARTUP), os.environ.get("PYTHONPATH", "")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+
     try:
         _execute(program)
     except OSError as error:
@@ -121,6 +124,7 @@ def _move(file: Path, url: str) -> str:
     """Copy the tables of a file to the cluster, make it a link, and return a note for the user."""
     old = file.with_name(f"{file.name}.old")
     _require_closed(file)
+
     try:
         with closing(sqlite3.connect(file, timeout=1.0, isolation_level=None)) as connection:
             # Else the newest rows may be in a second file, which is not renamed.
@@ -133,6 +137,7 @@ def _move(file: Path, url: str) -> str:
                     connection.close()
                 write_link(file, url)
                 return ""
+
             if old.exists():
                 raise click.ClickException(
                     f"{old} exists: rename it, so that {file} can be kept under that name"
@@ -146,11 +151,12 @@ def _move(file: Path, url: str) -> str:
             " if you do not need it"
         ) from error
     except dqlite_dbapi.Error:
-        raise
+        raise  # the driver's errors are also sqlite3's, which the next clauses blame on the file
     except sqlite3.OperationalError as error:
         raise click.ClickException(f"{file}: {error}; stop the programs that use it") from error
     except sqlite3.DatabaseError as error:
         raise click.ClickException(f"{file}: {error}") from error
+
     # SQLite refuses writes to a file that was renamed, unless it keeps no journal on disk.
     if pids := _pids_using(old):
         say(
@@ -179,6 +185,7 @@ def _keep_as(old: Path, file: Path, connection: sqlite3.Connection) -> None:
         with suppress(OSError):  # the file system has no hard links
             os.link(file, old)  # so that no program finds the name free, and makes a new file
             return
+
     try:
         file.rename(old)
     except OSError as error:
@@ -190,7 +197,8 @@ def _keep_as(old: Path, file: Path, connection: sqlite3.Connection) -> None:
 
 def _pids_using(file: Path) -> list[str]:
     """Return the ids of the processes that have a file open, as far as Linux lets us see them."""
-    target, pids = file.stat(), set()
+    target = file.stat()
+    pids = set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended, or is another user's
             for descriptor in (process / "fd").iterdir():
@@ -220,12 +228,14 @@ def link(file: Path, url: str) -> None:
     The tables in FILE are moved to the cluster, and the old file is kept as FILE.old. If FILE does
     not exist, as on your other machines, the command only writes the link.
     """
-    url = (os.environ.get("DQLITE_URL") or url) if url == "-" else url
+    if url == "-":
+        url = os.environ.get("DQLITE_URL") or url
     read_url(url)
     if not is_url(url):
         raise click.BadParameter(f"{shown_url(url)!r} does not begin with dqlite://")
     if file.is_symlink():  # programs may open the file under its own name, too
         file = file.resolve()
+
     note = ""
     if file.exists() and read_link(file) is None:
         note = _move(file, url)

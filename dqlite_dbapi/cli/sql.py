@@ -79,13 +79,15 @@ def sql(
             try:
                 _run(connection, statement, style, verbose)
             except Error as error:
-                if statement != script.strip("; \r\n"):  # the only one
+                is_only_statement = statement == script.strip("; \r\n")
+                if not is_only_statement:
                     _add_context(error, line, statement, committed)
                 raise
             if note := misleading_name(Line(line, statement)):
                 say(f"dqlite-py: {note}", err=True)
             if not connection.in_transaction:
                 committed = count
+
         if transaction:
             with showing_commits(connection):
                 connection.commit()
@@ -106,11 +108,9 @@ def _run(connection: Connection[Any], statement: str, style: str, verbose: bool)
 def _add_context(error: Error, line: int, statement: str, committed: int) -> None:
     """Say which statement of a script failed, and how many before it stay committed."""
     error.message += f", in line {line}: {shown(statement)}"
-    hint = (
-        "`dqlite-py shell URL < SCRIPT` supports dot commands"
-        if statement[0] == "."
-        else error.hint
-    )
+    hint = error.hint
+    if statement[0] == ".":
+        hint = "`dqlite-py shell URL < SCRIPT` supports dot commands"
     advice = f"; {hint}" if hint else ""
     error.hint = f"{describe_committed(committed)}{advice}"
 
@@ -129,7 +129,7 @@ def _read_script(statements: str | None, encoding: str | None) -> str:
 
 
 def script_text(data: bytes, name: str, encoding: str | None = None) -> str:
-    """Decode a script. `DataError` if it is a file of another kind; `name` is for the message."""
+    """Decode a script. Raises `DataError`, with `name`, if it is a file of another kind."""
     text = decoded(data, name, encoding)
     refuse_other_kinds(text, name)
     return text

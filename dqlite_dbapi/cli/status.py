@@ -22,7 +22,10 @@ from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened
 
-HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
+HEALTHY = 0
+DEGRADED = 1
+DOWN = 2
+UNKNOWN = 3
 STATES = ("healthy", "degraded", "down", "unknown")
 _COLOURS = ("green", "yellow", "red", "magenta")
 _MAX_EVENTS = 8  # changes that --watch shows below the table
@@ -114,37 +117,51 @@ def describe_change(change: Change) -> str:
     transition = f"{change.before or 'none'} -> {change.after or 'none'}"
     if change.kind == "leader_changed":
         return f"leader {transition}"
-    return f"{change.kind} {change.address}" + (
-        f" {transition}" if change.kind == "role_changed" else ""
-    )
+    if change.kind == "role_changed":
+        return f"{change.kind} {change.address} {transition}"
+    return f"{change.kind} {change.address}"
 
 
 def table_lines(health: Health) -> list[str]:
     """Return a table of the members, followed by the cluster's state and warnings."""
     has_weights = any(member.weight or member.failure_domain for member in health.members)
-    names = ["address", "role", "state", "round trip", "id", *["weight", "domain"] * has_weights]
+    names = ["address", "role", "state", "round trip", "id"]
+    if has_weights:
+        names += ["weight", "domain"]
     names.append("release")  # the last one, since scripts may count the columns
+
     rows = []
     for member in health.members:
         trip = "" if member.round_trip is None else f"{member.round_trip:.1f} ms"
         cells = [member.address, member.role_name, describe_member(member), trip, member.id]
-        cells += [*[member.weight, member.failure_domain] * has_weights, member.release_name]
+        if has_weights:
+            cells += [member.weight, member.failure_domain]
+        cells.append(member.release_name)
         rows.append(["" if cell is None else cell for cell in cells])
+
     table = io.StringIO()
     WRITERS["table"](names, rows, table)
     lines = table.getvalue().splitlines()
     for number, member in enumerate(health.members, start=_HEADER_LINES):
-        colour = ("yellow" if member.trouble else None) if member.reachable else "red"
+        colour = None
+        if not member.reachable:
+            colour = "red"
+        elif member.trouble:
+            colour = "yellow"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
+
     lines += _cache_lines(health)
     if health.concurrency is not None and health.concurrency.is_used:
         lines.append(f"concurrent transactions: {health.concurrency.describe()}")
+
     state = state_of(health)
     reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
     reached += f", survives the loss of {health.survives}"
     if health.is_out_of_reach:
         reached = f": {describe_reach(health)}"
-    lines.append(click.style(STATES[state] + reached * health.is_known, fg=_COLOURS[state]))
+    summary = STATES[state] + reached if health.is_known else STATES[state]
+    lines.append(click.style(summary, fg=_COLOURS[state]))
+
     lines += [f"- {printable(warning)}" for warning in health.warnings]
     lines += [
         f"COMMIT of {printable(each.database)}, session {each.session}: {each.describe()}"
@@ -163,17 +180,23 @@ def _cache_lines(health: Health) -> list[str]:
 
 
 def _lock_lines(health: Health) -> list[str]:
-    """Return a table of the connections that hold write locks; no lines without any."""
+    """Return a table of the connections that hold write locks, or [] if there are none."""
     if not health.write_locks:
         return []
     names = ["write lock", "held for", "by", "session", "state", "waiting", "last statement"]
     rows = [
         [
-            *(lock.database, f"{lock.seconds:.1f} s", lock.address, lock.session, lock.state),
-            *(lock.waiting, shortened(lock.sql)),
+            lock.database,
+            f"{lock.seconds:.1f} s",
+            lock.address,
+            lock.session,
+            lock.state,
+            lock.waiting,
+            shortened(lock.sql),
         ]
         for lock in health.write_locks
     ]
+
     table = io.StringIO()
     WRITERS["table"](names, rows, table)
     return table.getvalue().splitlines()
@@ -194,10 +217,13 @@ class StatusDisplay:
             events = changes(self._before, health)
             self._events += [f"{now} {printable(describe_change(change))}" for change in events]
         self._before = health
+
         if self._shown and sys.stdout.isatty():
             columns = shutil.get_terminal_size().columns
+            # A long line wraps, so divide its width by that of the terminal, rounding up.
             height = sum(max(1, -(-width(click.unstyle(line)) // columns)) for line in self._shown)
             click.echo(f"\x1b[{height}F\x1b[J", nl=False)  # to the first of these lines, and clear
+
         self._shown = [*table_lines(health), *self._events]
         click.echo("\n".join(self._shown))
 
@@ -276,6 +302,7 @@ def status(
     """
     state = UNKNOWN
     show = _print_json if as_lines else StatusDisplay().show
+
     with Client(url) as client:
         checks = _poll(client, timeout, url.database if read else None)
         try:

@@ -146,15 +146,18 @@ def rotate(
         raise click.UsageError(
             "--finish and --undo cannot be combined with each other, --now or --password-stdin"
         )
+
     supplied = _read_password() if password_stdin else None
     with Client(url) as client:
         if finish or undo:
             client.finish_rotation(name, undo=undo)
-            new, note = None, f"only the {'previous' if undo else 'new'} password of {name} works"
+            new = None
+            note = f"only the {'previous' if undo else 'new'} password of {name} works"
         else:
             new = client.rotate_password(name, supplied, keep_old=not now)
             rest = "" if now else "; when all programs use it, run this command with --finish"
             note = f"the user {name} has a new password{rest}"
+
     _report(name, note, None if password_stdin else new, as_json=as_json)
 
 

@@ -43,9 +43,11 @@ def converter(
     column: Column, null: str | None, decimal_comma: bool, has_groups: bool
 ) -> Callable[[Sequence[str]], Sequence[object]]:
     """Return a function that converts CSV texts to the values to store in the column."""
-    is_text, is_numeric = column.affinity == "TEXT", column.is_numeric
+    is_text = column.affinity == "TEXT"
+    is_numeric = column.is_numeric
     missing = {null} if is_text else {null, ""}
-    is_blob, has_comma = "BLOB" in column.declared.upper(), decimal_comma and not is_text
+    is_blob = "BLOB" in column.declared.upper()
+    has_comma = decimal_comma and not is_text
 
     def convert(texts: Sequence[str]) -> Sequence[object]:
         values: Sequence[Any] = texts
@@ -53,8 +55,10 @@ def converter(
             values = list(map(as_blob, values))
         elif has_comma:
             values = [with_point(value, has_groups) for value in values]
+
         if is_numeric and not is_blob and _may_be_misread(values):
             values = list(map(as_number, values))
+
         if missing.isdisjoint(texts):
             return values
         return [None if text in missing else new for text, new in zip(texts, values, strict=True)]
@@ -77,6 +81,7 @@ def unique_names(header: Iterable[str]) -> list[str]:
     """
     names = [name.strip() or "?" for name in header]
     counts = Counter(name.lower() for name in names)
+
     unique = []
     for number, name in enumerate(names, 1):
         new = name
@@ -93,10 +98,16 @@ def match_header(header: Sequence[str], columns: Sequence[Column]) -> list[Colum
     """
     exact = {column.name.lower(): column for column in columns}
     counts = Counter(_normalize(column.name) for column in columns)
-    similar = {key: each for each in columns if (key := _normalize(each.name)) and counts[key] == 1}
+    similar = {}
+    for column in columns:
+        key = _normalize(column.name)
+        if key and counts[key] == 1:
+            similar[key] = column
+
     as_written = [exact.get(name.lower()) for name in header]
     if None not in as_written and len(set(as_written)) == len(header):
         return as_written
+
     return [
         exact.get(name.lower())
         or exact.get(written.strip().lower())

@@ -109,11 +109,13 @@ def form_of(value: str) -> Form:
         return Form.BLOB
     if len(value) > _MAX_LENGTH:
         return Form.CODE if _IS_LITERAL(value) else Form.WORDS
+
     text = value.strip(" \t\n\v\f\r")
     if form := _number_form(text):
         return form
     if _CODE(text):
         return Form.CODE
+
     plain = _with_usual_sign(text)
     if _number_form(plain.removesuffix(".")) or _ZERO(plain):
         return Form.SIGNED
@@ -121,6 +123,7 @@ def form_of(value: str) -> Form:
         return Form.INEXACT
     if "," in plain and _MAYBE_COMMA(plain):
         return Form.COMMA
+
     usual = normalize("NFKC", plain).strip()  # without wide digits and no-break spaces
     is_amount = _AMOUNT(text.strip()) or _AMOUNT(usual) or _IS_LITERAL(usual)
     return Form.AMOUNT if is_amount else Form.WORDS
@@ -213,8 +216,10 @@ class ColumnStats:
         is_text = counts[Form.WORDS] > _MAX_WORDS and not self.is_numeric
         if is_text and not self._converts:
             return
+
         text = "\0".join(("", *values, ""))
-        unclear = (_UNCLEAR_NUMBERS if is_text else _ALL_UNCLEAR)(text)
+        find_unclear = _UNCLEAR_NUMBERS if is_text else _ALL_UNCLEAR
+        unclear = find_unclear(text)
         for value, count in Counter(unclear).items():
             form = form_of(value)
             counts[form] += count
@@ -223,6 +228,8 @@ class ColumnStats:
                 self.has_decimal_comma = True
             if form is Form.LONG and self.too_long is None and float(value) != int(value):
                 self.too_long = value
+
+        # The remaining values are plain numbers, so each point among them is one fraction.
         if not is_text:
             plain = len(values) - values.count("") - len(unclear)
             fractions = text.count(".") - "".join(unclear).count(".")
@@ -230,6 +237,7 @@ class ColumnStats:
             if fractions and Form.REAL not in self.first:
                 others = set(unclear)
                 self.first[Form.REAL] = next(v for v in values if "." in v and v not in others)
+
         if not self.number and self._count(*_NUMBERS, *_AMOUNTS):
             self.number = next(each for each in values if form_of(each) in _NUMBERS + _AMOUNTS)
         self._has_whole = self._has_whole or _WHOLE(text) is not None
@@ -243,6 +251,7 @@ class ColumnStats:
                 decimals = len("".join(_PADDED(f"{value}\0")))
                 if decimals > self._padded[0] and form_of(value) in (Form.REAL, Form.SIGNED):
                     self._padded = (decimals, value)
+
         if self._padded_whole is None and (match := _PADDED_WHOLE(text)):
             self._padded_whole = match[1]
 
@@ -268,7 +277,8 @@ class ColumnStats:
     @property
     def is_numeric(self) -> bool:
         """Whether most values are numbers or amounts, and not the digits of codes."""
-        numbers, others = self._count(*_NUMBERS), self._count(Form.WORDS, Form.BLOB)
+        numbers = self._count(*_NUMBERS)
+        others = self._count(Form.WORDS, Form.BLOB)
         if self._count(Form.CODE) and not self._count(Form.REAL, *_AMOUNTS):
             return False
         return numbers >= max(others, 1) or numbers + self._count(*_AMOUNTS) > others

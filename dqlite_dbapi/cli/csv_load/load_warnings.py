@@ -66,6 +66,7 @@ class Target(NamedTuple):
         stats = self.stats
         if not self.column.converts:
             return None
+
         keep = f"to keep them as they are, {self._with_type('TEXT')}"
         _, value = self._first(Form.CODE, Form.INEXACT)
         if not value and self.column.affinity == "REAL":
@@ -73,10 +74,12 @@ class Target(NamedTuple):
         if value:
             outcome = f"which its type {self.column.declared} stores as other numbers"
             return Notice(value, "values with leading zeros or too many digits", outcome, keep)
+
         if self.has_groups and not self.decimal_comma and Form.REAL in stats.first:
             hint = f"if they are thousands, {self._redo('--decimal-comma')}"
             what = "numbers such as 1.500"
             return Notice(stats.first[Form.REAL], what, "which are stored as 1.5", hint)
+
         if stats.padded is not None:
             what = "numbers with and without zeros at the end"
             return Notice(stats.padded, what, "which are stored without them", keep)
@@ -84,20 +87,24 @@ class Target(NamedTuple):
 
     def _as_text(self) -> Notice | None:
         """Find a value that is stored as text among numbers, where sum() and max() go wrong."""
-        column, stats = self.column, self.stats
+        column = self.column
+        stats = self.stats
         forms = [Form.COMMA, Form.AMOUNT, Form.WORDS, Form.BLOB]
         outcome = "which are stored as text"
         if column.is_numeric:
-            forms = forms if self._first(*forms)[0] else [Form.MISSING]
+            if not self._first(*forms)[0]:
+                forms = [Form.MISSING]
         elif self.is_inferred and stats.is_numeric:
             forms += [Form.SIGNED, Form.INEXACT, Form.CODE]
-            forms = forms if self._first(*forms)[0] else [Form.LONG]
+            if not self._first(*forms)[0]:
+                forms = [Form.LONG]
             outcome = "so all its values are stored as text"
         elif not column.declared and stats.is_numeric and not self.is_new:
             hint = f"to store numbers, {self._with_type('NUMERIC')}"
             return Notice(stats.number, "no type, but numbers", outcome, hint)
         else:
             return None
+
         form, value = self._first(*forms)
         return None if form is None else Notice(value, *self._describe(form, value, outcome))
 
@@ -106,17 +113,22 @@ class Target(NamedTuple):
         if form is Form.COMMA and not self.decimal_comma:
             hint = f"{self._redo('--decimal-comma')} for 1,5, or write 1,500 as 1500 in the file"
             return "numbers with a comma", outcome, f"to store numbers, {hint}"
+
         if form in (Form.COMMA, Form.AMOUNT):
             hint = "to store numbers, write them without units and thousands separators in the file"
             return "formatted amounts", outcome, hint
+
         if form is Form.SIGNED:
             return "numbers in another notation", outcome, f"to store numbers, {numbers}"
+
         if form is Form.MISSING:
             hint = f"to store NULL, {self._redo(f'--null={shell_words(value)}')}"
             return "placeholders for missing values", outcome, hint
+
         if form in (Form.WORDS, Form.BLOB):
             hint = "correct the file, or use --skip if the table begins there, or --null"
             return "values that are not numbers", outcome, hint
+
         what = "numbers with leading zeros or too many digits"
         return what, outcome, f"to store them rounded, {numbers}"
 
@@ -136,6 +148,7 @@ def names_as_row(first: Sequence[str], columns: Sequence[Column], line: int) -> 
         value and (form in (Form.MISSING, Form.BLOB) or _is_value(value))
         for value, form in zip(first, forms, strict=True)
     )
+
     if not has_words and (has_values or Form.WORDS not in forms):
         return []
     return [
@@ -156,6 +169,7 @@ def row_as_names(header: Sequence[str], names: Sequence[str], line: int) -> Iter
             f"the first line became the names of the columns, such as {shortened(value, 40)} in"
             f" line {line}; if it is a row, delete the table, and put a line with names above it"
         )
+
     for number, (old, new) in enumerate(zip(header, names, strict=True), 1):
         if old.strip() != new:
             reason = "a duplicate" if old.strip() else "empty"

@@ -33,7 +33,8 @@ from dqlite_dbapi.sql.internal_tables import CSV_LOAD_TABLE
 from dqlite_dbapi.util.escaping import shortened
 
 #: Maximum rows and characters of one transaction. Members refuse too large ones.
-_MAX_ROWS, _MAX_TEXT = 10_000, 1 << 20
+_MAX_ROWS = 10_000
+_MAX_TEXT = 1 << 20
 #: Rows that are scanned together to infer types.
 _CHUNK_ROWS = 1000
 _LARGE_ROW = 16 << 20  #: characters of a row that may be too much for one transaction
@@ -90,7 +91,7 @@ def import_csv(
     empty text is NULL, except in a column of text. `report` is called with the number of bytes that
     were read and that of all, first while the file is checked, then while its rows are inserted.
 
-    `ClickException` names a line that is wrong; nothing was inserted then. The errors of the driver
+    Raises `ClickException` for a line that is wrong; nothing was inserted then. The driver's errors
     name the lines that a member refuses, and say how many rows before them are in the table.
     """
     file = CsvFile(path, csv.separator, csv.encoding, report, csv.has_quotes, csv.skip, pad=csv.pad)
@@ -122,7 +123,7 @@ class _Batches:
         self.state = START
 
     def take(self, count: int = _MAX_ROWS) -> list[list[str]]:
-        """Return up to `count` rows; none at the end."""
+        """Return up to `count` rows, or an empty list at the end."""
         rows = self._rows.take(count, _MAX_TEXT)
         if rows:
             # A list is written as 5 bytes with its length, and then its items. Without these bytes
@@ -132,7 +133,7 @@ class _Batches:
         return rows
 
     def skip(self, count: int) -> int:
-        """Read up to `count` rows without using them; returns how many there were."""
+        """Read up to `count` rows without using them, and return how many there were."""
         return len(self.take(count))
 
 
@@ -149,6 +150,7 @@ class _Import:
         self._key = (table.lower(), file.path.name)
         record = StateTable(CSV_LOAD_TABLE, _READ_STATE, _WRITE_STATE, self._key)
         self._load = ResumableLoad(connection.executor, record, self._conflict)
+
         self._header = 0  # rows before the first to be inserted
         self._accepted = 0  # rows of the last batch before the one that a member has refused
         self._notes: list[str] = []
@@ -157,10 +159,12 @@ class _Import:
     def run(self) -> Imported:
         """Check the file, make the table if it is missing, and insert what it lacks."""
         columns, has_header = self._check()
+
         rows = self._file.rows("load")
         self._header = len(rows.take(int(has_header), _MAX_TEXT))
         batches = _Batches(rows)
         resumed = self._connection._run(self._resume(batches))
+
         self._insert_all(batches, columns)
         self._connection._run(self._load.transaction(self._clear_state))
         return Imported(self._load.state.position, resumed, self._notes)
@@ -173,14 +177,18 @@ class _Import:
         first = rows.take(1, _MAX_TEXT)
         if not first:
             raise click.ClickException(f"{self._file.path} is empty")
-        header, line = first[0], next(self._file.numbered_rows()).line
+
+        header = first[0]
+        line = next(self._file.numbered_rows()).line
         if len(header) > _MAX_COLUMNS:
             raise click.ClickException(
                 f"{self._file.path}, line {line}: {len(header):,} columns, but a table has at most"
                 f" {_MAX_COLUMNS:,}; split the file, or transpose it"
             )
+
         columns = self._columns()
-        is_new, has_header = not columns, True
+        is_new = not columns
+        has_header = True
         if is_new:
             types = {name.lower(): kind for name, kind in self._options.types.items()}
             columns = [Column(name, types.pop(name.lower(), "")) for name in unique_names(header)]
@@ -190,15 +198,18 @@ class _Import:
         else:
             self._notes += kept_types(self._options.types, columns)
             columns, has_header = self._match_columns(header, line, columns)
+
         chunks = iter(lambda: rows.take(_CHUNK_ROWS, _MAX_TEXT), [])
         if has_header:
             scans = self._scan(chunks, columns, header)
         else:
             self._notes += names_as_row(header, columns, line)
             scans = self._scan(chain([first], chunks), columns, None)
+
         is_inferred = [is_new and not column.declared for column in columns]
         if is_new:
             columns = self._create(columns, scans, line)
+
         # Where the decimal sign is a comma, semicolons usually separate the values.
         has_commas = self._file.separator == ";" or any(s.has_decimal_comma for s in scans)
         targets = [
@@ -209,6 +220,7 @@ class _Import:
                 columns, scans, is_inferred, self._grouped, strict=True
             )
         ]
+
         self._notes += self._file.notes()
         self._notes += self._value_notes(targets, has_header)
         return columns, has_header
@@ -228,6 +240,7 @@ class _Import:
                     " was joined from several files, load each one separately"
                 )
                 header = None
+
             for number, values in enumerate(zip(*chunk, strict=True)):
                 self._grouped[number] = self._grouped[number] and is_grouped(values)
                 scans[number].add(self._normalize(values))
@@ -249,6 +262,7 @@ class _Import:
                 f"{self._file.path}, line {line} names only one of {len(columns)} columns; if it"
                 " is a title, use --skip with the number of lines above the column names"
             )
+
         declared = [f"{quoted(col.name)} {col.declared or stats.inferred}" for col, stats in pairs]
         self._connection.execute(f"CREATE TABLE {quoted(self._table)} ({', '.join(declared)})")
         created = {column.name: column for column in self._columns()}
@@ -260,6 +274,7 @@ class _Import:
         shown = notices[:_MAX_NOTES]
         pending = {(at, notice.value) for at, notice in shown}
         examples: dict[tuple[int, str], tuple[str, int]] = {}
+
         for row in islice(self._file.numbered_rows(), has_header, None):
             if not pending:
                 break
@@ -267,13 +282,14 @@ class _Import:
                 if self._normalize([row.values[at]])[0] == value:
                     examples[at, value] = (row.values[at], row.line)
             pending.difference_update(examples)
+
         for at, notice in shown:
             yield notice.note(targets[at].column, *examples[at, notice.value])
         if others := dict.fromkeys(targets[at].column.name for at, _ in notices[_MAX_NOTES:]):
             yield f"{len(others)} more columns have such values: {_listed(others)}"
 
     def _columns(self) -> list[Column]:
-        """Return the table's columns; none if there is no table."""
+        """Return the table's columns, or an empty list if there is no table."""
         query = "SELECT name, type FROM pragma_table_info(?)"
         return [Column(*row) for row in self._connection.execute(query, (self._table,))]
 
@@ -286,6 +302,7 @@ class _Import:
         chosen = list(filter(None, matches)) if has_header else columns
         if len(set(chosen)) == len(first):
             return chosen, has_header
+
         names = _listed(column.name for column in columns)
         unknown = [name for name, column in zip(first, matches, strict=True) if column is None]
         if has_header and unknown:
@@ -308,10 +325,12 @@ class _Import:
         state = yield from load.recorded()
         if state is None:
             return 0
+
         [(count,)] = yield from load.query(f"SELECT count(*) FROM {quoted(self._table)}")
         if not count or not self._options.resume:
             yield from load.transaction(self._clear_state)
             return 0
+
         is_same = yield from load.resume(batches, state)
         if not is_same or count < state.position:
             raise click.ClickException(
@@ -345,6 +364,7 @@ class _Import:
             converter(column, self._options.null, self._options.decimal_comma, has_groups)
             for column, has_groups in zip(columns, self._grouped, strict=True)
         ]
+
         empty = 0
         while batch := batches.take():
             empty += len(batch) - sum(map(any, batch))
@@ -358,6 +378,7 @@ class _Import:
             except Error as error:
                 self._explain(error, batch)
                 raise
+
         if empty and len(columns) > 1:
             self._notes.append(f"{empty} of the rows have no values, as spreadsheets write them")
 
@@ -371,17 +392,25 @@ class _Import:
 
     def _explain(self, error: Error, batch: list[list[str]]) -> None:
         """Name the line that a member has refused, or those that are not committed."""
-        loaded, count = self._load.state.position, len(batch)
-        begin, hint = self._header + loaded, ""
+        loaded = self._load.state.position
+        count = len(batch)
+        begin = self._header + loaded
+        hint = ""
         size = sum(map(len, batch[-1]))  # a large row ends its batch
         if isinstance(error, IntegrityError) and self._accepted < count:
-            begin, count, hint = begin + self._accepted, 1, "correct the file, and "
+            begin = begin + self._accepted
+            count = 1
+            hint = "correct the file, and "
         elif size > _LARGE_ROW:
-            begin, count = begin + count - 1, 1
+            begin = begin + count - 1
+            count = 1
             hint = f"shorten this row of {size / 1e6:.0f} MB if it is too large, and "
         elif not (error.is_retryable or error.is_disconnect):
-            hint = f"remove the cause{f' ({error.hint})' if error.hint else ''}, and "
+            advice = f" ({error.hint})" if error.hint else ""
+            hint = f"remove the cause{advice}, and "
+
         rows = islice(self._file.numbered_rows(), begin, begin + count)
+        # The list is doubled, so that a single row is both the first and the last.
         first, *_, last = [row.line for row in rows] * 2
         lines = f"line {first}" if first == last else f"lines {first} to {last}"
         error.message = f"{self._file.path}, {lines}: {error.message}"

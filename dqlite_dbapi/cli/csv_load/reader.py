@@ -22,7 +22,8 @@ SUFFIXES = (".csv", ".tsv", ".tab")
 _SEPARATORS = {",": "a comma", ";": "a semicolon", "\t": "a tab", "|": "a vertical bar"}
 #: Characters of a value: what the largest transaction takes. Python's reader needs four bytes for
 #: each, so a file that has an unmatched quotation mark gets the lower limit.
-_MAX_VALUE, _MAX_OPEN_VALUE = 256 << 20, 8 << 20
+_MAX_VALUE = 256 << 20
+_MAX_OPEN_VALUE = 8 << 20
 #: How the dumps of SQLite and most other scripts begin.
 _SQL = re.compile(
     r"(?:\s*--.*\n)*\s*(?:PRAGMA \w+ ?=|BEGIN(?: TRANSACTION)?;\s*\n|CREATE TABLE [^,;]+\("
@@ -32,7 +33,8 @@ _LINE_END = re.compile(r"\r\n?|\n")
 #: Excel's first line, which names the separator and is not a row.
 _SEP_LINE = re.compile(r'"?sep=([^"])"?\r?\n?', re.IGNORECASE)
 #: The separator is recognised by this many rows, within this many characters.
-_SAMPLE_ROWS, _SAMPLE = 100, 1 << 20
+_SAMPLE_ROWS = 100
+_SAMPLE = 1 << 20
 #: Characters whose rows are checked together, which is faster than each alone.
 _BLOCK = 1 << 14
 #: Messages of Python's reader that do not name the cause.
@@ -72,6 +74,7 @@ class RowReader:
             rows = self._next or next(self._blocks, [])
             if not rows:
                 break
+
             end = min(count - len(result), len(rows))
             # A block is counted as a whole, unless the limit is in it: at the end of a row.
             width = len(rows[0])  # separators count, since empty values take memory too
@@ -80,6 +83,7 @@ class RowReader:
                 sizes = list(accumulate((sum(map(len, row), width) for row in rows), initial=size))
                 end = min(end, bisect_left(sizes, max_chars))
             size = sizes[min(end, len(sizes) - 1)]
+
             result += rows[:end]
             self._next = rows[end:]
         return result
@@ -89,7 +93,7 @@ class _Lines:
     """The lines of a file, for a reader whose rows are taken in blocks of about equal size."""
 
     def __init__(self, file: TextIO, skip: int) -> None:
-        deque(islice(file, skip), 0)
+        deque(islice(file, skip), 0)  # reads and discards these lines
         self._file = file
         self._is_full = False
 
@@ -101,7 +105,7 @@ class _Lines:
         return self._file.readlines(_BLOCK)
 
     def block_of(self, reader: Iterator[list[str]]) -> list[list[str]]:
-        """Return the rows up to the first for which more lines were read; none at the end."""
+        """Return the rows up to the first for which more lines were read, or [] at the end."""
         rows = []
         self._is_full = False
         for row in reader:
@@ -115,9 +119,11 @@ class CsvFile:
     """A CSV file, which can be read several times.
 
     `separator` and `encoding`: None to recognise them. `has_quotes`: False if quotation marks
-    belong to the values. `skip`: lines above the table. `ClickException` if the separator is not
-    clear, and for a pipe. `report` is called with the number of bytes that were read, the total,
-    and a title. `pad`: rows may lack their last values, which are then empty.
+    belong to the values. `skip`: lines above the table. `report` is called with the number of bytes
+    that were read, the total, and a title. `pad`: rows may lack their last values, which are then
+    empty.
+
+    Raises `ClickException` if the separator is not clear, or the file is a pipe or an SQL script.
     """
 
     def __init__(
@@ -136,11 +142,13 @@ class CsvFile:
             raise click.ClickException(
                 f"{path} is a pipe; save it to a file first, because it has to be read twice"
             )
+
         self.path = path
         self._encoding = encoding
         self._report = report
         self._pad = pad
         self._quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
+
         with opened_text(path, encoding) as file:
             for _ in islice(file, skip):
                 pass
@@ -148,17 +156,22 @@ class CsvFile:
             self._refuse_other_kinds(sample, separator)
             is_open = has_quotes and self._size > _MAX_OPEN_VALUE and _has_odd_quotes(sample, file)
         csv.field_size_limit(_MAX_OPEN_VALUE if is_open else _MAX_VALUE)
+
         lines = list(io.StringIO(sample, newline=""))
         sep_line = _SEP_LINE.match("".join(lines[:1]))
-        self._skipped = skip + bool(sep_line)
-        del lines[: bool(sep_line)]
+        self._skipped = skip
+        if sep_line:
+            self._skipped += 1
+            del lines[0]
         if len(sample) == _SAMPLE:
             del lines[-1:]  # it may be cut
+
         self.separator = separator or (sep_line and sep_line[1]) or self._sniff_separator(lines)
         # `name, age`: the blank belongs to the separator.
         blank = f"{self.separator} "
         first = lines[0] if lines else ""
         self._has_blanks = blank in first and first.count(blank) == first.count(self.separator)
+
         self._merged: list[str] | None = None  # the first row that may be several
         self._unquoted = _needless_quotes(lines) if has_quotes and self.separator == "\t" else None
 
@@ -181,6 +194,7 @@ class CsvFile:
                 f"lines {line} to {last} look like rows, but became one, since a quotation mark in"
                 f" column {at} of the first is closed in a later one; {hint}"
             ]
+
         if self._unquoted is not None:
             line, at = self._unquoted
             return [
@@ -190,9 +204,10 @@ class CsvFile:
         return []
 
     def rows(self, purpose: str) -> RowReader:
-        """Read all rows, without empty lines. `ClickException` names a line that is wrong.
+        """Return a reader of all rows, without empty lines.
 
-        `purpose`: what is done with them, for the progress.
+        `purpose`: what is done with them, for the progress. The reader raises `ClickException` for
+        a line that is wrong.
         """
         return RowReader(self._blocks(f"{purpose} {self.path.name}"))
 
@@ -205,24 +220,30 @@ class CsvFile:
             rows = [[""]]
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
-                is_valid, begin = True, reader.line_num
+                is_valid = True
+                begin = reader.line_num
                 try:
                     rows = lines.block_of(reader)
                 except csv.Error:
                     is_valid = False
+
                 if self.path.stat().st_size != self._size:
                     raise click.ClickException(
                         f"{self.path} has changed while it was read; run the same command again"
                         " when it is complete, or load a copy"
                     )
+
                 cleaned = rows
                 if not width or set(map(len, rows)) != {width}:
                     cleaned = [row for row in rows if row and not _is_blank(row, width)]
                     width = width or len(next(iter(cleaned), ()))
                     cleaned = [self._fit_width(row, width) for row in cleaned]
                     is_valid = is_valid and all(len(row) == width for row in cleaned)
+
                 if not is_valid or "\0" in "".join(map("".join, cleaned)):
                     deque(self.numbered_rows(), 0)  # raises an error that names the line
+
+                # With more lines than rows, a quoted value contains a line end.
                 if self._merged is None and reader.line_num - begin > len(rows):
                     self._merged = next(filter(self._looks_merged, cleaned), None)
                 if cleaned:
@@ -253,12 +274,15 @@ class CsvFile:
         """Yield all rows, as `rows` does, with the numbers of their lines. This is slower."""
         with opened_text(self.path, self._encoding) as file:
             reader = self._reader(islice(file, self._skipped, None))
-            width, begin, first = 0, self._skipped + 1, 0
+            width = 0
+            begin = self._skipped + 1
+            first = 0
             with self._with_line_number(lambda: begin):
                 for values in reader:
                     if values and not _is_blank(values, width):
                         if not width:
-                            width, first = len(values), begin
+                            width = len(values)
+                            first = begin
                         row = Row(begin, self._fit_width(values, width))
                         if len(row.values) != width:
                             raise csv.Error(_wrong_width(row, width, first))
@@ -282,6 +306,7 @@ class CsvFile:
         regular = [each for each, sizes in widths.items() if sizes[:1] > [1] and _is_uniform(sizes)]
         if "\t" in regular and self.path.suffix.lower() in SUFFIXES[1:]:
             return "\t"
+
         if len(regular) > 1:
             names = " or ".join(_SEPARATORS[each] for each in regular)
             raise click.ClickException(
@@ -289,6 +314,8 @@ class CsvFile:
             )
         if regular:
             return regular[0]
+
+        # No separator fits all rows. Perhaps there is a title above the table.
         for separator, sizes in widths.items():
             usual, count = Counter(sizes).most_common(1)[0] if sizes else (1, 0)
             if sizes[0:1] == [1] and usual > 1 and 1 < count >= len(sizes) / 2:
@@ -309,6 +336,7 @@ def _needless_quotes(lines: list[str]) -> tuple[int, int] | None:
     """Return line and column of a quoted value, if the writer of these TSV lines quotes nothing."""
     if len({line.count("\t") for line in lines if line.strip()}) != 1:
         return None  # a quoted value has a tab or a line end
+
     marked = [
         (value, number, at)
         for number, line in enumerate(lines, 1)

@@ -92,6 +92,7 @@ def _statements(executor: ShellSession, _arg: str) -> list[Output]:
                 for each in client.write_locks()
             ]  # fmt: skip
         commits = [(each.session, each.database, each.describe()) for each in client.commits()]
+
     outputs: list[Output] = [(None, rows, ["session", "seconds", "statement"], "")]
     if locks:
         names = ["session", "seconds", "last statement", "write lock", "client", "state"]
@@ -212,7 +213,8 @@ def _import(executor: ShellSession, arg: str) -> list[Output]:
 def _dump(executor: ShellSession, arg: str) -> list[Output]:
     """Copy the database into a SQLite file."""
     (path,) = split_words(arg, ".dump FILE", 1)
-    refuse_link(target := Path(path).expanduser())
+    target = Path(path).expanduser()
+    refuse_link(target)
     copied = snapshot.dump(executor.options, target)
     return _message(f"{path}: {copied.size} bytes from {copied.address}")
 

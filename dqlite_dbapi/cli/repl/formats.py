@@ -47,11 +47,13 @@ def _write_quoted(names: Sequence[str], rows: Rows, out: TextIO, **options: Any)
 
 def _write_tsv(names: Sequence[str], rows: Rows, out: TextIO, has_header: bool = True) -> None:
     is_changed = False
-    for row in chain([names] * has_header, _with_text_blobs(rows)):
+    header = [names] if has_header else []
+    for row in chain(header, _with_text_blobs(rows)):
         texts = ["" if value is None else str(value) for value in row]
         escaped = [text.translate(_TSV) for text in texts]
         is_changed = is_changed or escaped != texts
         out.write("\t".join(escaped) + "\n")
+
     if is_changed and not out.isatty():
         note = "tabs and line ends in values are written as \\t and \\n; .mode csv-tab keeps them"
         say(f"dqlite-py: {note}", err=True)

@@ -60,6 +60,7 @@ class Refresher(CompletionRefresher):  # type: ignore[misc]
         except Error as error:
             _log.info("cannot read the names for completion: %s", error.details)
             return
+
         callbacks(completer)
 
 
@@ -87,6 +88,7 @@ class Shell(LiteCli):  # type: ignore[misc]
     def __init__(self, executor: ShellSession) -> None:
         self._file: TextIO | None = None  # of `.output` and `.once`
         self._is_once = False
+
         settings = _settings()
         try:
             super().__init__(sqlexecute=executor, prompt=PROMPT, liteclirc=str(settings))
@@ -99,6 +101,7 @@ class Shell(LiteCli):  # type: ignore[misc]
             raise click.ClickException(
                 f"{settings} has a mistake: {error}; correct it, or delete the file"
             ) from error
+
         self.completion_refresher = Refresher()
 
     def register_special_commands(self) -> None:
@@ -109,17 +112,20 @@ class Shell(LiteCli):  # type: ignore[misc]
             (".output", "all rows", ()),
             (".once", "the next rows", ("\\o", "\\once")),
         ):
-            usage, about = f"{name} [-o] [file]", f"Write {rows} to a file; -o: to a new one."
+            usage = f"{name} [-o] [file]"
+            about = f"Write {rows} to a file; -o: to a new one."
             write = partial(self._write_to, name)
             register_special_command(write, name, usage, about, aliases=aliases)
 
     def _write_to(self, command: str, arg: str = "", **_: Any) -> list[Output]:
         words = split_words(arg, f"{command} [-o] [FILE]")
         is_new = words[:1] == ["-o"]
-        name = " ".join(words[is_new:])
+        name = " ".join(words[1:] if is_new else words)
+
         if self._file is not None:
             self._file.close()
             self._file = None
+
         if name not in ("", "stdout"):  # as in sqlite3's shell
             path = Path(name).expanduser()
             self._file = path.open("w" if is_new else self.file_mode, encoding="utf-8", newline="")
@@ -128,7 +134,8 @@ class Shell(LiteCli):  # type: ignore[misc]
 
     def get_prompt(self, string: str) -> str:
         """Fill in `\\L`, the leader, and `\\x`, the marker of an open transaction."""
-        leader, marker = self.sqlexecute.leader(), self.sqlexecute.transaction_marker()
+        leader = self.sqlexecute.leader()
+        marker = self.sqlexecute.transaction_marker()
         # litecli accepts colours written as \x1b; protect them from the replacement of \x.
         parts = string.replace("\\L", printable(leader)).replace("\\x1b", "\x1b").split("\\d")
         fill_in = super().get_prompt
@@ -154,24 +161,29 @@ class Shell(LiteCli):  # type: ignore[misc]
         """Return the lines for a terminal; for a file or a pipe, write the rows and return none."""
         rows = iter(cur or ())
         first = next(rows, None)
-        rows = rows if first is None else chain([first], rows)
+        if first is not None:
+            rows = chain([first], rows)
         style = "vertical" if expanded else self.formatter.format_name
+
         if self._file is None and sys.stdout.isatty():
             if style in DATA_WRITERS and first is not None:
                 lines: Iterable[str] = _as_formatter(DATA_WRITERS[style])(rows, headers)
                 return list(map(_sanitize, chain([title] if title else [], lines)))
+
             # What a database or a member contains must not control the terminal.
             escape = _escape(style, for_terminal=True)
             shown = [tuple(map(escape, row)) for row in rows]
             names = headers and list(map(escape, headers))
             lines = super().format_output(_sanitize(title), shown, names, expanded, *options)
             return list(lines)
+
         out = self._file or sys.stdout
         if title:
             out.write(f"{_sanitize(title)}\n")
         if first is not None:
             self._write(style, headers, rows, out)
         out.flush()
+
         if self._is_once and headers:
             self._write_to(".output")
         return []
@@ -181,6 +193,7 @@ class Shell(LiteCli):  # type: ignore[misc]
         if style in DATA_WRITERS:
             DATA_WRITERS[style](names, rows, out)
             return
+
         escape = _escape(style, for_terminal=False)
         lines = self.formatter.format_output(
             [tuple(map(escape, row)) for row in rows],
@@ -192,6 +205,7 @@ class Shell(LiteCli):  # type: ignore[misc]
             style=None,
         )
         out.writelines(f"{click.unstyle(line)}\n" for line in lines)
+
         # The formatter keeps the options of its last call, and a terminal needs the limit.
         self.formatter.format_output([], [], format_name=style, max_field_width=MAX_FIELD_WIDTH)
 
@@ -212,7 +226,9 @@ def _escape(style: str, *, for_terminal: bool) -> Callable[[Any], Any]:
     """Return a function that escapes markup and control characters in a value."""
     if escape := ESCAPES.get(style):
         return lambda value: value if isinstance(value, int | float) else escape(value)
-    return (lambda value: value) if style.startswith("json") and not for_terminal else _sanitize
+    if style.startswith("json") and not for_terminal:
+        return lambda value: value
+    return _sanitize
 
 
 def _settings() -> Path:
@@ -225,6 +241,7 @@ def _settings() -> Path:
     for name in ("XDG_CONFIG_HOME", "APPDATA"):
         if not Path(os.environ.get(name, "")).is_absolute():
             os.environ.pop(name, None)
+
     folder = Path(click.get_app_dir("dqlite-py"))
     path = folder / "config"
     with suppress(OSError):

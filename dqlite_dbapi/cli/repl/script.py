@@ -34,6 +34,7 @@ def run_script(executor: ShellSession, text: str) -> None:
     committed = 0
     script = Script(executor)
     executor.streams = True
+
     try:
         with suppress(EOFError):  # .quit
             for count, (line, sql) in enumerate(split_script(text), 1):
@@ -46,6 +47,7 @@ def run_script(executor: ShellSession, text: str) -> None:
                     say(f"dqlite-py: {note}", err=True)
                 if executor.conn is not None and not executor.conn.in_transaction:
                     committed = count
+
         if executor.conn is not None and executor.conn.in_transaction:
             raise click.ClickException("BEGIN without COMMIT: the transaction was rolled back")
     finally:

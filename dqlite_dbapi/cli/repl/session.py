@@ -33,14 +33,18 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
             options = parse_options(database)
         elif database is not None:
             options = parse_options(options, database)
+
         if self.conn is not None and self.conn.in_transaction:
             raise ProgrammingError("a transaction is open", hint="COMMIT or ROLLBACK it first")
+
         connection = dqlite_dbapi.connect(options, isolation_level=None)
         connection.text_factory = lambda data: data.decode("utf-8", "backslashreplace")
         if sys.stdin.isatty():  # Ctrl-C ends a write that takes too long
             connection.executor.long_kinds |= {Kind.WRITE}
+
         if self.conn is not None:
             self.conn.close()
+        # In one statement: the shell survives Ctrl-C, and these three must agree afterwards.
         self.conn, self.options, self.dbname = connection, options, options.database
 
     def run(self, statement: str) -> Iterable[tuple[Any, ...]]:
@@ -49,7 +53,8 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         statement = statement.strip()
         try:
             # litecli's own way to split SQL takes long for long statements.
-            for each in [statement] if _command(statement) else split(statement):
+            statements = [statement] if _command(statement) else split(statement)
+            for each in statements:
                 if self.conn is None or _command(each) or each.endswith("\\G"):
                     yield from self._run_in_litecli(each)
                 else:
@@ -104,7 +109,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
 
 
 def _command(text: str) -> str:
-    """Return the first word of a command of the shell; "" for SQL."""
+    """Return the first word of a command of the shell, or "" for SQL."""
     word: str = parse_special_command(text)[0]
     return word if word.startswith((".", "\\")) or word.lower() in COMMANDS else ""
 

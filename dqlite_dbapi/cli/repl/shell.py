@@ -35,6 +35,7 @@ def shell(url: Options) -> None:
     text = "" if sys.stdin.isatty() else script_text(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
+
     from dqlite_dbapi.cli.repl.interactive import Shell
     from dqlite_dbapi.cli.repl.session import ShellSession
 
@@ -44,6 +45,7 @@ def shell(url: Options) -> None:
 
         run_script(executor, text)
         return
+
     say(f"{executor.version()}, led by {executor.leader()}. \\? lists the commands.")
     cli = Shell(executor)
     # asyncio replaces Python's own handler with one that raises other errors, but not a copy of it.
@@ -52,6 +54,7 @@ def shell(url: Options) -> None:
         with suppress(*_CTRL_C):
             cli.run_cli()
             break
+
     if executor.conn is not None:
         if executor.conn.in_transaction and click.confirm("A transaction is open. Commit it?"):
             with showing_commits(executor.conn):

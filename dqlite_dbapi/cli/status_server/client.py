@@ -45,7 +45,8 @@ class StatusClient(Client):
 
     def _replace_connections(self) -> None:
         """Use another cache, so that a call which is still running returns nothing to it."""
-        old, new = self._kept, ConnectionCache()
+        old = self._kept
+        new = ConnectionCache()
         new.keep_only(list(self._expiries))
         self._kept = new
         self._kept_since = self._age_clock()
@@ -59,6 +60,7 @@ class StatusClient(Client):
         if answer.certificate_days is not None:
             self._expiries[answer.address] = today + answer.certificate_days
             return answer
+
         expiry = self._expiries.setdefault(answer.address, None)
         if expiry is None or answer.error:
             return answer

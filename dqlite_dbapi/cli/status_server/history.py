@@ -14,7 +14,8 @@ from dqlite_dbapi.cli.status import describe_change, state_of
 from dqlite_dbapi.protocol.health import changes
 
 _LOG_ENTRIES = 50
-_RATE_SECONDS, _MIN_SAMPLES = 10.0, 2
+_RATE_SECONDS = 10.0
+_MIN_SAMPLES = 2
 _FAST_INTERVAL = 0.2  # seconds between checks while there is no leader
 
 
@@ -53,7 +54,7 @@ class HistoryView(NamedTuple):
 
     @property
     def transactions_per_second(self) -> float | None:
-        """Over the last checks, at most ten seconds; None if that is not known."""
+        """The rate over the checks of the last ten seconds, or None if it is not known."""
         known = [
             each
             for each in self.samples
@@ -96,24 +97,31 @@ class History:
         now = self._clock()
         trips = {each.address: each.round_trip for each in health.members}
         known = {address: trip for address, trip in trips.items() if trip is not None}
+
         with self._lock:
             events = [] if self._health is None else changes(self._health, health)
             self._log += [LogEntry(now, describe_change(change)) for change in events]
             self._samples.append(Sample(now, state_of(health), health.leader, known, entries))
             result = self._result(health, events, now)
-            self._health, self._inspections, self._databases = health, inspections, databases
+            self._health = health
+            self._inspections = inspections
+            self._databases = databases
         return result
 
     def _result(self, health: Health, events: Sequence[Change], now: float) -> CheckResult:
         if health.leader is None:
             return CheckResult(health, is_new_leader=False, outage=None)
+
         is_new = self._last_leader not in (None, health.leader)
         was_lost = self._last_leader is not None and any(
             change.kind == "leader_changed" and not change.before for change in events
         )
         outage = now - self._last_led if was_lost or is_new else None
-        self._leader_changes += is_new
-        self._last_leader, self._last_led = health.leader, now
+
+        if is_new:
+            self._leader_changes += 1
+        self._last_leader = health.leader
+        self._last_led = now
         return CheckResult(health, is_new, outage)
 
     def view(self) -> HistoryView:
@@ -176,6 +184,7 @@ class HealthPoller(threading.Thread):
             if member.reachable:
                 with suppress(Error):  # another program hosts it, or it was lost just now
                     inspections[member.address] = self._client.inspect(member.address)
+
         if inspections:
             newest = max(inspections, key=lambda address: inspections[address].entries)
             with suppress(Error):

@@ -84,7 +84,8 @@ class HttpHandler(BaseHTTPRequestHandler):
         elif not size.isdecimal() or int(size) > _MAX_FORM:
             self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         else:
-            self._send(form(dict(parse_qsl(self.rfile.read(int(size)).decode("latin-1")))))
+            body = self.rfile.read(int(size)).decode("latin-1")
+            self._send(form(dict(parse_qsl(body))))
 
     def _is_host_allowed(self) -> bool:
         """Check the Host header, if the server listens on a loopback address.
@@ -148,8 +149,10 @@ class HttpServer(ThreadingHTTPServer):
 
         Every connection is closed after `lifetime` seconds at the latest.
         """
-        self.routes, self.forms = routes, forms or {}
+        self.routes = routes
+        self.forms = forms or {}
         self._lifetime = lifetime
+
         resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         self.address_family, _, _, _, address = resolved[0]
         self._lock = threading.Lock()
@@ -170,7 +173,8 @@ class HttpServer(ThreadingHTTPServer):
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.socket.bind(self.server_address)
         self.server_address = self.socket.getsockname()
-        self.server_name, self.server_port = str(self.server_address[0]), self.server_address[1]
+        self.server_name = str(self.server_address[0])
+        self.server_port = self.server_address[1]
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
         """Refuse a connection if too many are open."""

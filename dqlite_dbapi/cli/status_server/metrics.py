@@ -84,10 +84,12 @@ def _settings(health: Health) -> Iterator[Metric]:
     for name in sorted({name for member in health.members for name in member.settings}):
         differs.add_metric([name], float(name in differing))
     yield differs
+
     if health.voters_wanted is not None:
         text = "Voters that the cluster lacks to reach its target number."
         missing = max(health.voters_wanted - health.voters, 0)
         yield GaugeMetricFamily("dqlite_voters_missing", text, value=missing)
+
     text = "Addresses at which a member of another cluster answers."
     yield GaugeMetricFamily("dqlite_foreign_nodes", text, value=len(health.strangers))
 
@@ -106,12 +108,14 @@ def _members(health: Health) -> Iterator[Metric]:
     yield up
     yield trouble
     yield leads
+
     text = "Days until the member's certificate expires."
     certificates = GaugeMetricFamily("dqlite_certificate_days", text, labels=["node"])
     for member in health.members:
         if member.certificate_days is not None:
             certificates.add_metric([member.address], member.certificate_days)
     yield certificates
+
     roles = Tally(member.role_name for member in health.members)
     nodes = GaugeMetricFamily("dqlite_cluster_nodes", "Members by role.", labels=["role"])
     for role in _ROLES:
@@ -135,6 +139,7 @@ def _clients(health: Health) -> Iterator[Metric]:
     for lock in health.write_locks:
         locks.add_metric([lock.database, lock.address, lock.sql], lock.seconds)
     yield locks
+
     if usage := health.usage:
         for name, text, value in (
             ("dqlite_connections", "Connections of clients to the leader.", usage.connections),
@@ -186,7 +191,9 @@ def _concurrency(health: Health) -> Iterator[Metric]:
 
 
 def _directory(path: Path) -> Iterator[Metric]:
-    sizes, times, checkpoint_time = [], [], 0.0
+    sizes = []
+    times = []
+    checkpoint_time = 0.0
     for entry in path.rglob("*"):  # data of a removed member is in a folder
         try:
             info = entry.stat()
@@ -196,6 +203,7 @@ def _directory(path: Path) -> Iterator[Metric]:
         times.append(info.st_mtime)
         if entry == path / "base" / "mark":
             checkpoint_time = info.st_mtime
+
     text = "Size of the member's directory."
     yield GaugeMetricFamily("dqlite_data_dir_bytes", text, value=sum(sizes))
     if times:
@@ -212,6 +220,7 @@ class Metrics:
         self.registry = CollectorRegistry()
         self._gauges = HealthGauges(directory)
         self.registry.register(self._gauges)
+
         self._changes = Counter(
             "dqlite_leader_changes", "New leaders seen.", registry=self.registry
         )
@@ -236,11 +245,13 @@ class Metrics:
         """Update the metrics from a check."""
         health = result.health
         self._gauges.update(health)
+
         for member in health.members:
             if member.round_trip is not None:
                 self._requests.labels("health").observe(member.round_trip / 1000)
             if not member.reachable:
                 self._errors.labels("unreachable").inc()
+
         for code, has_failed in (
             ("no_leader", health.leader is None),
             ("no_quorum", not health.has_quorum),
@@ -248,6 +259,7 @@ class Metrics:
         ):
             if has_failed:
                 self._errors.labels(code).inc()
+
         if result.is_new_leader:
             self._changes.inc()
         if result.outage is not None:

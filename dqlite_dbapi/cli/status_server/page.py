@@ -54,6 +54,7 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
     if view.health is None:
         body = '<header><p class="light waiting">?</p><h1>Checking the cluster</h1></header>'
         return _FRAME.format(title=name, body=body)
+
     parts = [
         _header(view.health, view.samples[-1].at, name),
         _warnings(view.health),
@@ -84,13 +85,17 @@ def _header(health: Health, at: float, cluster: str) -> str:
         margin = f"{health.survives} more may fail"
     else:
         margin = "none may fail now"
+
     voters = (
         f"{health.voters_reachable} of {health.voters} voters available, {health.quorum} needed"
     )
     votes = f"{voters} {_DASH} {margin}" if health.is_known else "the list of members is unknown"
     leader = f"led by {escape(health.leader)}" if health.leader else "no leader"
     if health.is_out_of_reach:
-        votes, leader = describe_reach(health), leader if health.leader else "leader not reached"
+        votes = describe_reach(health)
+        if not health.leader:
+            leader = "leader not reached"
+
     return (
         f'<header class="{name}"><p class="light {name}" aria-hidden="true">{_ICONS[state]}</p>'
         f"<div><h1>{cluster}: {_TITLES[name].lower()}</h1><p>{votes}</p>"
@@ -112,6 +117,7 @@ def _members(view: HistoryView) -> str:
         _member(member, classes.get(member.address, ""), view.inspections.get(member.address))
         for member in sorted(view.health.members, key=lambda member: member.address)
     )
+
     heads = "".join(
         f'<th scope="col"{kind}>{name}</th>'
         for name, kind in (
@@ -127,6 +133,7 @@ def _members(view: HistoryView) -> str:
             ("Release", ' class="number extra"'),
         )
     )
+
     return (
         '<section class="members"><h2>Members</h2>'
         f"<table><thead><tr>{heads}</tr></thead><tbody>{rows}</tbody></table></section>"
@@ -145,8 +152,10 @@ def _member(member: MemberHealth, colour: str, inspection: Inspection | None) ->
     trip = None if member.round_trip is None else f"{member.round_trip:.1f} ms"
     number = "?" if member.id is None else member.id
     cache = member.cache
-    use, misses = (cache.describe_use(), cache.describe_misses()) if cache else (None, None)
+    use = cache.describe_use() if cache else None
+    misses = cache.describe_misses() if cache else None
     extras = (copy_age, use, misses, member.weight, member.failure_domain, member.release_name)
+
     return (
         f'<tr class="{kind}"><th scope="row"><span class="key {colour}"></span>'
         f'{escape(member.address)} <span class="quiet extra">{number}</span></th>'
@@ -165,7 +174,9 @@ def _statements(view: HistoryView, token: str) -> str:
         f"{_end_form('/cancel', statement.session, token)}</tr>"
         for statement in sorted(running, key=lambda each: -each.seconds)
     )
-    return rows and (
+    if not rows:
+        return ""
+    return (
         '<section class="statements"><h2>Running statements</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
@@ -179,7 +190,9 @@ def _commits(health: Health) -> str:
         f' <span class="quiet">session {commit.session}</span></td></tr>'
         for commit in health.commits
     )
-    return rows and (
+    if not rows:
+        return ""
+    return (
         '<section class="statements"><h2>Large commits</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
@@ -204,14 +217,18 @@ def _write_locks(health: Health, token: str) -> str:
         f"{_end_form('/terminate', lock.session, token)}</tr>"
         for lock in health.write_locks
     )
-    return rows and (
+    if not rows:
+        return ""
+    return (
         '<section class="statements"><h2>Write locks</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
 
 
 def _end_form(path: str, session: int, token: str) -> str:
-    return token and (
+    if not token:
+        return ""
+    return (
         f'<td class="number"><form method="post" action="{path}">'
         f'<input type="hidden" name="token" value="{token}">'
         f'<button name="session" value="{session}">End</button></form></td>'
@@ -235,7 +252,8 @@ def _databases(view: HistoryView) -> str:
 
 
 def _times(samples: Sequence[Sample]) -> str:
-    first, last = samples[0].at, samples[-1].at
+    first = samples[0].at
+    last = samples[-1].at
     ticks = (first, (first + last) / 2, last)
     return f'<p class="times">{"".join(f"<span>{_time(at)}</span>" for at in ticks)}</p>'
 
@@ -310,24 +328,28 @@ class _Scale:
 
 def _leaderships(samples: Sequence[Sample]) -> Iterator[tuple[str | None, float, float]]:
     """Yield (leader, start, end) for each leadership. A check counts until the next one."""
-    start, leader = samples[0].at, samples[0].leader
+    start = samples[0].at
+    leader = samples[0].leader
     for sample in samples[1:]:
         if sample.leader != leader:
             yield leader, start, sample.at
-            start, leader = sample.at, sample.leader
+            start = sample.at
+            leader = sample.leader
     yield leader, start, samples[-1].at
 
 
 def _path(samples: Sequence[Sample], address: str, scale: _Scale) -> str:
     """Return an SVG path of a member's round trips, with gaps where it did not respond."""
-    parts, is_drawing = [], False
+    parts = []
+    is_drawing = False
     for sample in samples:
         trip = sample.round_trips.get(address)
         if trip is not None:
             verb = "L" if is_drawing else "M"
             parts.append(f"{verb}{scale.x(sample.at):.1f} {scale.y(trip):.1f}")
             # A tiny line makes a single response between two gaps visible.
-            parts += [] if is_drawing else ["h.1"]
+            if not is_drawing:
+                parts.append("h.1")
         is_drawing = trip is not None
     return "".join(parts)
 
@@ -356,6 +378,7 @@ def _latency_plot(samples: Sequence[Sample], top: float) -> str:
         f'<path class="line {colour}" d="{_path(samples, address, scale)}"/>'
         for address, colour in _colours(samples).items()
     )
+
     newest = samples[-1].round_trips
     text = ", ".join(f"{address} {trip:.1f} ms" for address, trip in sorted(newest.items()))
     return _svg("latency", f"Round trips, now: {text or 'none'}", shades + grid + lines)
@@ -363,7 +386,8 @@ def _latency_plot(samples: Sequence[Sample], top: float) -> str:
 
 def _leader_plot(samples: Sequence[Sample]) -> str:
     """Return a strip that shows, by colour, which member was the leader."""
-    scale, classes = _Scale(samples, 1.0), _colours(samples)
+    scale = _Scale(samples, 1.0)
+    classes = _colours(samples)
     leaderships = list(_leaderships(samples))
     shapes = "".join(
         f'<rect class="{classes[leader] if leader else "gap"}" x="{scale.x(start):.1f}" y="0"'

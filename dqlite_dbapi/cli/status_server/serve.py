@@ -47,7 +47,8 @@ from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
     help="Time limit for one check.",
 )
 @click.option(
-    *("--history", "size"),
+    "--history",
+    "size",
     metavar="N",
     type=click.IntRange(10, 3600),
     default=300,
@@ -56,7 +57,8 @@ from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
 )
 @click.option("--read", is_flag=True, help="Also check that the database in URL can be read.")
 @click.option(
-    *("--data-dir", "directory"),
+    "--data-dir",
+    "directory",
     metavar="DIRECTORY",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Data directory of a member on this machine. Adds its size and the age of its last"
@@ -70,7 +72,8 @@ from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
     help="Name of the cluster on the page.",
 )
 @click.option(
-    *("--allow-cancel", "cancels"),
+    "--allow-cancel",
+    "cancels",
     is_flag=True,
     help="Let everyone who can open the page cancel statements and disconnect clients that hold"
     " write locks.",
@@ -111,11 +114,13 @@ def serve_status(
             name=name,
             cancels=cancels,
         )
+
         try:
             server = stack.enter_context(HttpServer(host, port, status.routes(), status.forms()))
         except OSError as error:
             reason = f"cannot listen at {host}, port {port}: {error.strerror}"
             raise click.ClickException(f"{reason}; choose others with --host and --port") from error
+
         stack.callback(status.poller.stop)
         status.poller.start()
         click.echo(server.url)

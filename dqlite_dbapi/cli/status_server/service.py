@@ -20,7 +20,8 @@ from dqlite_dbapi.cli.status_server.metrics import Metrics
 
 _ASSETS = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
 #: `/readyz` fails if the last check is older than three checks and two seconds.
-_MISSED_CHECKS, _GRACE = 3, 2.0
+_MISSED_CHECKS = 3
+_GRACE = 2.0
 
 
 class StatusService:
@@ -51,6 +52,7 @@ class StatusService:
         self._token = secrets.token_urlsafe() if cancels else ""
         self._history = History(size)
         self._metrics = Metrics(directory)
+
         limits = {"interval": interval, "timeout": timeout}
         self.poller = HealthPoller(client, self._on_check, database=database, **limits)
         self._max_age = _MISSED_CHECKS * (interval + timeout) + _GRACE
@@ -94,6 +96,7 @@ class StatusService:
             return HttpResponse(b"open the page again\n", status=HTTPStatus.FORBIDDEN)
         if not session.isdecimal():
             return HttpResponse(b"no such statement\n", status=HTTPStatus.BAD_REQUEST)
+
         try:
             end(int(session))
         except Error as error:
