@@ -88,12 +88,14 @@ class FileDownload:
         self._oldest = None
 
     def run(self, session: Session) -> Flow[bool]:
-        """Copy the rest; False if a DUMP is needed instead, as for users without file access."""
-        self._session, self._address = session, session.address
+        """Copy the rest. Return False if a DUMP is needed, as for users without file access."""
+        self._session = session
+        self._address = session.address
         try:
             yield from membership.begin_lease(session, self._lease)
         except (NotSupportedError, PermissionDenied):
             return False
+
         try:
             is_copied = yield from self._copy(session)
         except Damaged as error:
@@ -109,32 +111,45 @@ class FileDownload:
             if session.state is SessionState.READY and not error.is_disconnect:  # else it resumes
                 yield from membership.end_lease(session, self._lease)
             raise
+
         yield from membership.end_lease(session, self._lease)
         return is_copied
 
     def _copy(self, session: Session) -> Flow[bool]:
         checkpoint = yield from read_checkpoint(self)
         files = yield from membership.files(session)
-        databases, index = checkpoint.get("databases", []), int(checkpoint.get("index", 0))
+        databases = checkpoint.get("databases", [])
+        index = int(checkpoint.get("index", 0))
+
         closed = Segments.of(files).closed
         backlog = sum(files[each.name] for each in closed if each.last > index)
         if backlog > _MAX_LOG and (yield from self._can_stream_dump()):
             return False
+
         if self._database in databases:
             name = f"base/{databases.index(self._database)}"
             if name not in files:  # it was removed just now
                 return False
             self._size = files[name]
+            # An earlier attempt is resumed only if the log still reaches back to its checkpoint.
             if self._oldest is None or not closed or closed[0].first > self._oldest + 1:
-                self._oldest, self._received, self._is_removed = index, 0, False
+                self._oldest = index
+                self._received = 0
+                self._is_removed = False
                 self._sink.begin(0)
-            index = self._oldest = min(self._oldest, index)
+            self._oldest = min(self._oldest, index)
+            index = self._oldest
             yield from membership.read_file(session, name, self._received, _EOF, self._write)
         elif closed and closed[0].first <= index + 1:  # it is so new that the log has all of it
-            self._oldest, self._received, self._size, self._is_removed = None, 0, 0, True
+            self._oldest = None
+            self._received = 0
+            self._size = 0
+            self._is_removed = True
             self._sink.begin(0)
         else:
             return False
+
+        # The file may have changed during the copy, so replay the log over it.
         last = (yield from membership.inspect(session)).entries
         try:
             yield from self._apply(index + 1, last)
@@ -146,6 +161,7 @@ class FileDownload:
                 address=session.address,
                 hint="try again when there are fewer writes",
             ) from None
+
         self._sink.resize(self._size)
         if self._is_removed:
             raise membership.unknown(session, self._database)
@@ -200,6 +216,7 @@ class FileDownload:
             segment = yield from read_segment_at(self, first)
             if segment is None:
                 raise _LogCompacted
+
             wanted: list[Entry] = []
             for position, entries in segment.batches():
                 wanted += [each for each in entries if first <= each.index <= last]
@@ -208,6 +225,7 @@ class FileDownload:
             if wanted:
                 return wanted
             yield Sleep(_POLL_INTERVAL)
+
         name = segment.name if segment else ""
         raise Damaged(name or "open-*", f"it has no intact entry after {first - 1}")
 

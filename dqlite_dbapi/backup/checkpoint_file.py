@@ -31,16 +31,20 @@ def encode_checkpoint(values: Mapping[str, Any]) -> bytes:
 
 
 def decode_checkpoint(content: bytes) -> dict[str, Any]:
-    """Return the values in the file; ValueError if it is damaged."""
+    """Return the values in the file. Raises ValueError if it is damaged."""
     if content[:_PREFIX_SIZE] == _checksum(content[_PREFIX_SIZE:]):
         content = b"{" + content[_PREFIX_SIZE:]
+
     values = json.loads(content, object_pairs_hook=_without_repeated_keys)
     if not (isinstance(values, dict) and {"index", "databases"} <= values.keys() <= _KEYS):
         raise ValueError("it lacks the keys of a checkpoint record")
+
     numbers = [values.get(key, 0) for key in _NUMBERS]
     are_numbers = all(isinstance(each, int) and 0 <= each < 2**64 for each in numbers)
     if not (are_numbers and values["index"] <= values.get("begun", 0)):
         raise ValueError(f"it has impossible numbers: {numbers}")
+
+    # These calls only check the values: hexadecimal text, and names.
     try:
         bytes.fromhex(values.get("configuration", ""))
         "".join(values["databases"])

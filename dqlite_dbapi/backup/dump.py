@@ -94,7 +94,8 @@ class Fetch:
 
     def _report_progress(self, received: int, total: int) -> None:
         if total >= _LARGE and received > self._received:
-            self._received, self._has_advanced = received, True
+            self._received = received
+            self._has_advanced = True
         if self.progress is not None:
             self.progress(received, total)
 
@@ -115,15 +116,19 @@ class Fetch:
 
     def at(self, address: str, *, checks_lag: bool = True) -> Flow[Origin]:
         """Copy from one member, leader or not. `checks_lag`: compare it with the leader first."""
-        entries, warning = 0, ""
+        entries = 0
+        warning = ""
         if self.is_linearizable:
             _, entries, warning = yield from self._find_leader()
+
         while True:
             try:
                 session = yield from greet_at(address, self.view, self.clock, self.left)
                 if entries:
                     yield from self._sources(self.left).catch_up(session, entries)
-                lag = (yield from self._sources().check_lag(session)) if checks_lag else ""
+                lag = ""
+                if checks_lag:
+                    lag = yield from self._sources().check_lag(session)
                 return (yield from self._copy(session, lag or warning))
             except Error as error:
                 if not error.is_retryable:
@@ -143,7 +148,8 @@ class Fetch:
             follower = None
             try:
                 leader, _, warning = yield from self._find_leader()
-                follower = (yield from self._sources().follower(leader)) if attempts > 1 else None
+                if attempts > 1:
+                    follower = yield from self._sources().follower(leader)
                 return (yield from self._copy(follower or leader, warning))
             except Error as error:
                 if self._reset_timer() and error.is_retryable:
@@ -154,6 +160,7 @@ class Fetch:
                     self.deadline = self.clock() + self.timeout
                 elif not may_retry or self.clock() >= self.deadline:
                     raise
+
         return (yield from self._from_newest())
 
     def _find_leader(self) -> Flow[tuple[Session, int, str]]:
@@ -164,11 +171,14 @@ class Fetch:
                 lambda: search.find(self.clock() + self.left / 2, self.left), self.clock, self.left
             )
             return leader, 0, ""
+
         while True:
             try:
                 leader = yield from search.find(self.deadline, self.left)
                 entries = yield SideFlow(self._sources(self.left).read_index(leader.address))
-                return leader, entries or 0, "" if entries else _NO_READ_INDEX
+                if not entries:
+                    return leader, 0, _NO_READ_INDEX
+                return leader, entries, ""
             except Error as error:
                 if not error.is_retryable:
                     raise
@@ -191,14 +201,18 @@ class Fetch:
         raise no_member_error(errors)
 
     def _copy(self, session: Session, warning: str) -> Flow[Origin]:
-        asked, is_large, warnings = self.clock(), False, [warning]
+        asked = self.clock()
+        is_large = False
+        warnings = [warning]
         session.timeout = self.timeout
         yield Limit(self.timeout)
+
         is_leader = yield from membership.is_leader(session)
         with suppress(NotSupportedError):  # another program hosts it
             is_large = (yield from membership.size(session, self.database)) >= _LARGE
             state = (yield from profile.read(session)).copy_state
             warnings.append(difference_warning(state, session.address))
+
         if not (is_large and (yield from self._file.run(session))):
             self._file.start_over()
             yield from _Download(self, session).run()
@@ -234,19 +248,26 @@ class _Download:
         kind, size = decode_header((yield from self._read(WORD)))
         self._total = size + WORD
         self._report_progress()
+
         if kind == Response.FAILURE and size <= _MAX_FAILURE:
             failure = responses.decode_failure((yield from self._read(size)))
             session.to(SessionState.READY)
             if failure.code == membership.NOT_FOUND:
                 raise membership.unknown(session, self._fetch.database)
             raise from_failure(*failure, session.address)
+
         count = yield from self._read_word()
         if kind != Response.FILES or count != _FILES:
             raise ProtocolViolation(f"DUMP was answered by type {kind}", address=session.address)
+
         header = yield from self._file(0, size)
         log = yield from self._file(1, size)
         session.to(SessionState.READY)
-        if not (log or (_has_content(header) if self._fetch.needs_content else header)):
+
+        if log:
+            return
+        exists = _has_content(header) if self._fetch.needs_content else bool(header)
+        if not exists:
             raise membership.unknown(session, self._fetch.database)
 
     def _file(self, index: int, max_size: int) -> Flow[bytes]:
@@ -256,8 +277,10 @@ class _Download:
         if size > max_size:
             reason = f"a file of {size} bytes exceeds its message"
             raise ProtocolViolation(reason, address=self._session.address)
+
         self._fetch.sink.begin(index)
-        if start := (yield from self._read(min(size, _HEADER_SIZE))):
+        start = yield from self._read(min(size, _HEADER_SIZE))
+        if start:
             self._fetch.sink.write(start)
         yield from self._stream(size - len(start))
         return start
@@ -275,7 +298,8 @@ class _Download:
     def _read(self, size: int) -> Flow[bytes]:
         while len(self._buffer) < size:
             self._buffer += yield from self._receive()
-        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        data = self._buffer[:size]
+        self._buffer = self._buffer[size:]
         return data
 
     def _read_word(self) -> Flow[int]:
@@ -293,6 +317,7 @@ class _Download:
         while size:
             if not self._buffer:
                 self._buffer = yield from self._receive()
-            chunk, self._buffer = self._buffer[:size], self._buffer[size:]
+            chunk = self._buffer[:size]
+            self._buffer = self._buffer[size:]
             size -= len(chunk)
             write(chunk)

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 _log = get_logger("dqlite_dbapi.snapshot")
 _MAX_SHOWN = 10  #: problems that are shown
 _ALL = 2**31 - 1
-_VIRTUAL, _EXPRESSION = 2, -2  #: how PRAGMA table_xinfo and index_xinfo mark such columns
+_VIRTUAL = 2  #: how PRAGMA table_xinfo marks a virtual column
+_EXPRESSION = -2  #: how PRAGMA index_xinfo marks an expression
 #: A problem with the content of an index, or with the order of a table's primary key.
 _KEY_PROBLEM = re.compile(r"(?:row|wrong|non-unique).*? (?:index|order for) (.*)", re.DOTALL)
 _NO_CALL = ("", "AND", "OR", "NOT", "IN", "IS", "BETWEEN", "WHEN", "THEN", "ELSE", "WHERE")
@@ -35,7 +36,7 @@ _OPERATORS = ("LIKE", "GLOB", "REGEXP", "MATCH", "COLLATE")
 
 
 def check_integrity(database: sqlite3.Connection) -> None:
-    """Run SQLite's integrity check; `DataError` with the first problems that it finds.
+    """Run SQLite's integrity check. Raises `DataError` with the first problems that it finds.
 
     The log names what could not be checked. The connection is unusable afterwards; it must be
     allowed to write (see `schema_stubs.install`).
@@ -48,6 +49,8 @@ def check_integrity(database: sqlite3.Connection) -> None:
         first = str(error)
     if first == "ok":
         return
+
+    # Check again, without the expressions that this SQLite may compute differently.
     unchecked: dict[str, None] = {}
     with closing(Parser()) as parser:
         groups = schema_stubs.with_indexes(schema_stubs.definitions(database))
@@ -55,17 +58,22 @@ def check_integrity(database: sqlite3.Connection) -> None:
     schema_stubs.install(database, schema)
     schema_stubs.add_collations(database)
     database.create_function(schema_stubs.STUB_NAME, 0, schema_stubs.no_op, deterministic=True)
+
     keys = unchecked.keys() & {each.name for each in schema if each.kind == "index"}
     keys.update(_unknown_keys(database, schema, unchecked))
     with closing(database.execute(f"PRAGMA integrity_check({_ALL})")) as rows:
         problems = list(islice((text for (text,) in rows if _is_damage(text, keys)), _MAX_SHOWN))
     if problems:
         raise DataError(f"the copy is damaged: {'; '.join(problems)}")
-    if names := ", ".join({**unchecked, **dict.fromkeys(sorted(keys))}):
+
+    names = ", ".join({**unchecked, **dict.fromkeys(sorted(keys))})
+    if names:
         _log.warning(
             "all pages of the copy are intact, but Python's SQLite %s cannot check the expressions"
             " or collations of %s (%s); members can, with PRAGMA integrity_check",
-            *(sqlite3.sqlite_version, names, first),
+            sqlite3.sqlite_version,
+            names,
+            first,
         )
 
 
@@ -84,11 +92,13 @@ def _checkable(
     if sql is not None and is_virtual(sql):  # its shadow tables are checked
         unchecked[owner.name] = None
         return
+
     is_known = sql is not None
     if sql is None:  # only its pages can be checked
         has_key = schema_stubs.is_without_rowid(single_tokens(owner.sql or ""))
         columns = "(x PRIMARY KEY) WITHOUT ROWID" if has_key else "(x)"
         sql = f"CREATE TABLE {quoted(owner.name)} {columns}"
+
     computed = [each for each in schema_stubs.expressions(sql) if each.keyword != "DEFAULT"]
     is_portable = is_known and all(_is_portable(sql[each.start : each.end]) for each in computed)
     if not is_portable or (computed and _has_custom_collation(sql)):
@@ -97,10 +107,12 @@ def _checkable(
             schema_stubs.without_strict(sql), lambda e: e.keyword != "DEFAULT"
         )
     yield owner._replace(sql=sql)
+
     for each in indexes:
-        text = (
-            each.sql and each.sql[next(t.end for t in single_tokens(each.sql) if t.text == "(") :]
-        )
+        text = ""
+        if each.sql:
+            start = next(token.end for token in single_tokens(each.sql) if token.text == "(")
+            text = each.sql[start:]
         if is_known and (not text or (_is_portable(text) and parser.accepts(sql, each.sql or ""))):
             yield each
         else:  # an index that should be empty has its pages checked, and one known problem
@@ -134,6 +146,7 @@ def _unknown_keys(
         is_changed = table.name in unchecked
         computed = {row[0] for row in columns if is_changed and row[6] == _VIRTUAL}
         has_custom = _has_custom_collation(table.sql or "")
+
         indexes = database.execute(f"PRAGMA index_list({quoted(table.name)})").fetchall()
         for _, name, _, origin, is_partial in indexes:
             key = database.execute(f"PRAGMA index_xinfo({quoted(name)})").fetchall()
@@ -144,5 +157,6 @@ def _unknown_keys(
                 yield name
                 if origin == "pk":
                     yield table.name
+
         if is_changed and len(columns) == 1:  # the stub for a table that is not understood
             yield table.name

@@ -23,7 +23,8 @@ class Damaged(ValueError):
 
     def __init__(self, file: str, reason: str) -> None:
         super().__init__(f"{file} is damaged: {reason}")
-        self.file, self.reason = file, reason
+        self.file = file
+        self.reason = reason
 
 
 class LogFiles(Protocol):
@@ -33,7 +34,7 @@ class LogFiles(Protocol):
         """Return their names."""
 
     def read(self, name: str, start: int, size: int | None) -> Flow[bytes]:
-        """Return at least `size` bytes from `start` on, or all; none if there is no such file."""
+        """Return at least `size` bytes from `start` on, or all. A missing file gives no bytes."""
 
 
 class BatchPosition(NamedTuple):
@@ -63,10 +64,12 @@ class SegmentData(NamedTuple):
         Then raises `Damaged` if a closed segment lacks entries. The end of an open one may be a
         write that is under way, so only a caller that knows the log's last index can judge it.
         """
-        position, start = self.position, self.position.offset - VERSION_SIZE
+        position = self.position
+        start = self.position.offset - VERSION_SIZE
         for end, entries in log.read_batches(self.content, position.entry, checksum):
             position = BatchPosition(start + end, entries[-1].index + 1)
             yield position, entries
+
         if self.last not in (None, position.entry - 1):
             raise self.damaged(position.entry - 1)
 
@@ -85,13 +88,17 @@ class SegmentData(NamedTuple):
 
 
 def read_checkpoint(files: LogFiles) -> Flow[dict[str, Any]]:
-    """Return the checkpoint record, empty if there is no base yet; or raise `Damaged`."""
+    """Return the checkpoint record, which is empty if there is no base yet.
+
+    Raises `Damaged` if the record is invalid, or missing although there is a base.
+    """
     content = yield from files.read(CHECKPOINT, 0, None)
     if not content:
         if not {CHECKPOINT, "base/0"}.intersection((yield from files.names())):
             return {}
         # A member writes its first record before its first database, perhaps just now.
         content = yield from files.read(CHECKPOINT, 0, None)
+
     try:
         return decode_checkpoint(content)
     except ValueError as error:
@@ -111,7 +118,7 @@ def read_segment_at(
     begin: Callable[[str, int], BatchPosition] = first_batch,
     checksum: log.Checksum = log.checksum,
 ) -> Flow[SegmentData | None]:
-    """Read the segment that has `entry`, or will have it; None if it was compacted away.
+    """Read the segment that has `entry`, or will have it. Return None if it was compacted away.
 
     Only its committed entries are final. `find` chooses the segments among the names.
     `begin` says where to begin in a segment, given its name and first entry. An open segment that
@@ -137,6 +144,7 @@ def read_segment_at(
             segment = yield from read(name, first, None)
             if not head[:VERSION_SIZE].strip(b"\0"):
                 break
+
             size, count = log.intact(segment.content, checksum)
             first = segment.position.entry + count
             if first > entry or segment.content[size:].strip(b"\0"):
@@ -150,13 +158,21 @@ def read_segment_at(
         segment = None
         if closed:
             segment = yield from read(closed[-1].name, closed[-1].first, closed[-1].last)
-        elif entry > (last := (yield from _last_closed(files, before.closed))):
-            segment = yield from read_open(before.opened, last + 1)
+        else:
+            last = yield from _last_closed(files, before.closed)
+            if entry > last:
+                segment = yield from read_open(before.opened, last + 1)
+
+        # libdqlite may have closed or removed segments during the read. Then read again.
         after = find((yield from files.names()))
-        if closed[-1] in after.closed if closed else after == before:
+        is_unchanged = closed[-1] in after.closed if closed else after == before
+        if is_unchanged:
             return segment
 
 
 def _last_closed(files: LogFiles, closed: list[Segment]) -> Flow[int]:
     """Return the last entry before the open segments."""
-    return closed[-1].last if closed else int((yield from read_checkpoint(files)).get("index", 0))
+    if closed:
+        return closed[-1].last
+    checkpoint = yield from read_checkpoint(files)
+    return int(checkpoint.get("index", 0))

@@ -27,7 +27,8 @@ BUILT_IN_COLLATIONS = ("BINARY", "NOCASE", "RTRIM")
 _CALL = f"{quoted(STUB_NAME)}()"
 _NO_SUCH = re.compile(r"no such (function|collation sequence): (.*)", re.DOTALL)
 _SEPARATED = re.compile(r"0[xX][0-9a-fA-F_]+")
-_HAS_STRICT, _HAS_RESET = (3, 37), (3, 35)
+_HAS_STRICT = (3, 37)
+_HAS_RESET = (3, 35)
 
 
 class Definition(NamedTuple):
@@ -48,7 +49,7 @@ class Expression(NamedTuple):
 
 
 def understands(database: sqlite3.Connection) -> bool:
-    """Whether SQLite can parse all definitions; it raises its other errors."""
+    """Whether SQLite can parse all definitions. Other errors of SQLite are raised."""
     import sqlite3
 
     try:
@@ -81,7 +82,7 @@ def skip_unknown(database: sqlite3.Connection) -> None:
 
 
 def definitions(database: sqlite3.Connection) -> list[Definition]:
-    """Return the stored definitions in order; calls `skip_unknown`."""
+    """Call `skip_unknown`, and return the stored definitions in order."""
     skip_unknown(database)
     rows = database.execute("SELECT type, name, tbl_name, sql FROM sqlite_master ORDER BY rowid")
     return [Definition(*row) for row in rows]
@@ -140,6 +141,7 @@ def install(database: sqlite3.Connection, schema: Iterable[Definition]) -> None:
     database.execute("PRAGMA writable_schema = ON")
     pages = dict(database.execute("SELECT name, rootpage FROM sqlite_master WHERE rootpage"))
     rows = [(*each, 0 if each.kind == "view" else pages.get(each.name, 0)) for each in schema]
+
     database.execute("PRAGMA cache_spill = OFF")
     database.execute("BEGIN")
     try:
@@ -148,6 +150,7 @@ def install(database: sqlite3.Connection, schema: Iterable[Definition]) -> None:
             "INSERT INTO sqlite_master (type, name, tbl_name, sql, rootpage) VALUES (?,?,?,?,?)",
             rows,
         )
+
         database.execute("PRAGMA writable_schema = RESET")
         if sqlite3.sqlite_version_info < _HAS_RESET:  # these forget the schema when ATTACH fails
             with suppress(sqlite3.OperationalError):
@@ -211,6 +214,7 @@ class Parser:
                 return True
             finally:
                 self._database.rollback()
+
             if missing is None or missing.groups() in self._added:
                 return False
             self._added.add(missing.groups())
@@ -220,12 +224,13 @@ class Parser:
                 self._database.create_collation(missing[2], _compare)
 
     def readable(self, definition: Definition) -> str | None:
-        """Return a table or a view as this SQLite can parse it; None if there is no such form."""
+        """Return a table or a view in a form that this SQLite can parse, or else None."""
         import sqlite3
 
         sql = definition.sql or ""
         if is_virtual(sql) or definition.name.startswith("sqlite_") or self.accepts(sql):
             return sql
+
         sql = _without_separators(sql)
         if definition.kind == "table":
             if sqlite3.sqlite_version_info < _HAS_STRICT:
@@ -267,7 +272,9 @@ def without_strict(sql: str) -> str:
     end = next((each for each in tokens if each.text == ")" and not each.depth), None)
     if end is None or not any(each.upper == "STRICT" for each in tokens[tokens.index(end) :]):
         return sql
+
     inner = [each for each in tokens if each.depth == 1]
+    # A column's type is its second token. Without STRICT, ANY converts values, and BLOB does not.
     types = [inner[1], *(b for a, b in zip(inner, inner[2:], strict=False) if a.text == ",")]
     edits = [(each.start, each.end, "BLOB") for each in types if each.name == "any"]
     options = " WITHOUT ROWID" if is_without_rowid(tokens) else ""
@@ -293,7 +300,8 @@ def _without_separators(sql: str) -> str:
 
 def _edited(sql: str, edits: Iterable[tuple[int, int, str]]) -> str:
     """Replace parts of a text; each edit has a start, an end and the new text, in order."""
-    chunks, done = [], 0
+    chunks = []
+    done = 0
     for start, end, text in edits:
         chunks += [sql[done:start], text]
         done = end

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 _log = get_logger("dqlite_dbapi.snapshot")
 Progress = Callable[[int, int], object]
 PathLike = str | os.PathLike[str]
-_WAL_HEADER, _FRAME_HEADER = 32, 24
+_WAL_HEADER = 32
+_FRAME_HEADER = 24
 #: The two bytes of a database's header that say whether it is in WAL mode.
 _VERSIONS = slice(18, 20)
 _LEGACY = b"\1\1"
@@ -97,7 +98,8 @@ class FileSink(Sink):
     def begin(self, index: int) -> None:
         """See `Sink`."""
         self.close()
-        self._file = (self.path if not index else self.path.with_name("copy.db-wal")).open("wb")
+        path = self.path.with_name("copy.db-wal") if index else self.path
+        self._file = path.open("wb")
 
     def write(self, chunk: bytes | bytearray) -> None:
         """See `Sink`."""
@@ -123,7 +125,7 @@ class FileSink(Sink):
     def finish(self, target: Path, *, check: bool) -> int:
         """Merge the two files into one, move that to `target`, and return its size in bytes.
 
-        `check`: run SQLite's integrity check first; `DataError` if it finds damage.
+        `check`: run SQLite's integrity check first, and raise `DataError` if it finds damage.
         """
         import sqlite3
 
@@ -137,6 +139,7 @@ class FileSink(Sink):
         if check:
             with reading("copy"), closing(sqlite3.connect(self.path, isolation_level=None)) as copy:
                 check_integrity(copy)
+
         sync(self.path)
         # A program that was killed may have left these beside an earlier copy. SQLite would apply
         # them to the new one.
@@ -228,6 +231,7 @@ def staging_sink(target: Path) -> Iterator[FileSink]:
         raise FileNotFoundError(errno.ENOENT, "there is no such folder", str(target.parent))
     if target.exists() and not target.is_file():
         raise FileExistsError(errno.EEXIST, "a copy needs a regular file", str(target))
+
     target = target.resolve()
     with tempfile.TemporaryDirectory(
         prefix=f".{target.name}.", dir=target.parent, ignore_cleanup_errors=True
@@ -253,8 +257,10 @@ def merge(database: bytearray, log: bytearray) -> bytearray:
         page = int.from_bytes(log[8:12], "big")
         salts = log[16:24]
         frame_size = _FRAME_HEADER + page
+
         frames: list[tuple[int, int]] = []
-        committed = pages = 0
+        committed = 0
+        pages = 0
         for start in range(_WAL_HEADER, len(log) - frame_size + 1, frame_size):
             if log[start + 8 : start + 16] != salts:
                 break
@@ -262,12 +268,15 @@ def merge(database: bytearray, log: bytearray) -> bytearray:
             # The size of the database in pages; only the last frame of a transaction has one.
             size = int.from_bytes(log[start + 4 : start + 8], "big")
             if size:
-                committed, pages = len(frames), size
+                committed = len(frames)
+                pages = size
+
         if committed:
             _resize(database, pages * page)
             for number, start in frames[:committed]:
                 if number <= pages:  # later transactions may have made the database smaller
                     database[(number - 1) * page : number * page] = log[start : start + page]
+
     database[_VERSIONS] = _LEGACY
     return database
 
@@ -321,7 +330,7 @@ class Snapshot:
         return self.connection.execute(sql, parameters)
 
     def close(self) -> None:
-        """Close the connection and delete temporary files; may be called again."""
+        """Close the connection and delete temporary files. It is safe to call this again."""
         self.connection.close()
         if self._folder is not None:
             self._folder.cleanup()
@@ -334,7 +343,7 @@ class Snapshot:
 
 
 def new_sink() -> MemorySink | None:
-    """A sink for a snapshot in memory; None before Python 3.11, which cannot open one."""
+    """Return a sink for a snapshot in memory, or None before Python 3.11, which cannot open one."""
     import sqlite3
 
     return MemorySink() if hasattr(sqlite3.Connection, "deserialize") else None
@@ -356,6 +365,7 @@ def open_image(sink: MemorySink, database: str, origin: Origin) -> Snapshot:
     except BaseException:
         connection.close()
         raise
+
     image.clear()
     return Snapshot(connection, database, origin)
 
@@ -414,6 +424,7 @@ class CopyJob(NamedTuple):
         """Copy the database, by default with all that was committed before; see `Fetch`."""
         if self.options.dir is None:
             return (yield from self._fetch(sink, needs_content))
+
         # A mistake in the path must not make a new directory.
         hold = MemberHold(replace(self.options, database=self.database, create=False))
         try:
@@ -424,11 +435,13 @@ class CopyJob(NamedTuple):
             raise
         finally:
             hold.is_active = False
+
         yield Call(hold.close)
         return origin
 
     def _fetch(self, sink: Sink, needs_content: bool) -> Flow[Origin]:
-        name, deadline = check_database(self.database), time.monotonic() + self.timeout
+        name = check_database(self.database)
+        deadline = time.monotonic() + self.timeout
         fetch = Fetch(
             store_of(self.options),
             name,
@@ -441,15 +454,19 @@ class CopyJob(NamedTuple):
             needs_content,
             self.options.consistency == "linearizable",
         )
+
         try:
-            origin = yield from (
-                fetch.at(self.address, checks_lag=self.warns) if self.address else fetch.complete()
-            )
+            if self.address:
+                origin = yield from fetch.at(self.address, checks_lag=self.warns)
+            else:
+                origin = yield from fetch.complete()
         except NoLeader as error:
             error.hint = unreachable_hint(self.options) or error.hint
             raise
-        for warning in origin.warnings if self.warns else ():
-            _log.warning("database %r: %s", self.database, warning)
+
+        if self.warns:
+            for warning in origin.warnings:
+                _log.warning("database %r: %s", self.database, warning)
         return origin
 
     def copied(self, origin: Origin, size: int) -> Copied:

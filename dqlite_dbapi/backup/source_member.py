@@ -63,7 +63,8 @@ def best_first(profiles: Mapping[str, Profile], leader: str) -> list[str]:
     """Return the addresses: followers that can replace the leader, the leader, then the others."""
 
     def rank(address: str) -> tuple[bool, bool, Trust]:
-        own, is_follower = profiles[address], address != leader
+        own = profiles[address]
+        is_follower = address != leader
         is_first = is_follower and leader in profiles and can_replace_leader(own, profiles[leader])
         return not is_first, is_follower, trust(own)
 
@@ -71,7 +72,7 @@ def best_first(profiles: Mapping[str, Profile], leader: str) -> list[str]:
 
 
 def difference_warning(state: CopyState, source: str) -> str:
-    """Return the warning for data from a member or directory in this state; "" if it needs none."""
+    """Return the warning for data from a member or directory in this state, or "" for none."""
     if state not in _DIFFERENCES:
         return ""
     return (
@@ -84,7 +85,8 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
     """Return the warning for a member that may be behind, with the times if it knows them."""
     text = f"{reason}: the copy from {session.address} may lack the newest writes"
     with suppress(NotSupportedError):  # another program hosts it
-        state, now = (yield from membership.inspect(session)), time.time()
+        state = yield from membership.inspect(session)
+        now = time.time()
         text += f"; it ends with entry {state.entries}"
         if state.age is not None:
             text += f", is complete until {format_time(now - state.age)}"
@@ -102,7 +104,7 @@ class Sources:
     timeout: float
 
     def follower(self, leader: Session) -> Flow[Session | None]:
-        """Return a follower with all that the leader has applied; None to read the leader."""
+        """Return a follower with all that the leader has applied, or None to read the leader."""
         deadline = self.clock() + self.timeout
         while True:
             try:
@@ -116,6 +118,7 @@ class Sources:
                 if self.clock() >= deadline:
                     return None
             yield Sleep(_POLL_INTERVAL)
+
         leader_profile = yield from profile.read(leader)
         if size <= _SMALL and trust(leader_profile) is Trust.CONFIRMED:
             return None
@@ -132,7 +135,9 @@ class Sources:
             for member in leader.members
             if member.role != Role.SPARE and member.address != leader.leader
         )
-        winner = (yield Race(attempts, RACE_WIDTH)) if attempts else None
+        if not attempts:
+            return None
+        winner = yield Race(attempts, RACE_WIDTH)
         return winner.value if winner else None
 
     def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
@@ -140,7 +145,7 @@ class Sources:
         return greet_member(address, session.members, self.view.seeds, self.clock, self.timeout)
 
     def catch_up(self, session: Session, entries: int) -> Flow[None]:
-        """Wait until a member has applied the log up to index `entries`; else raise `Timeout`."""
+        """Wait until a member has applied the log up to index `entries`, or raise `Timeout`."""
         deadline = self.clock() + self.timeout
         while not (yield from membership.has_applied(session, entries)):
             if self.clock() >= deadline:
@@ -157,9 +162,11 @@ class Sources:
 
         if not session.leader:
             return (yield from lag_warning(session, "the member knows no leader"))
+
         try:
             if not (yield from membership.is_leader(session)):
-                yield from self.catch_up(session, (yield SideFlow(leader_index())))
+                entries = yield SideFlow(leader_index())
+                yield from self.catch_up(session, entries)
         except NotSupportedError:  # another program hosts one of them
             pass
         except Error as error:
@@ -171,7 +178,10 @@ class Sources:
         return ""
 
     def read_index(self, leader: str) -> Flow[int | None]:
-        """Let a majority confirm the leader, and return its last entry; None if it cannot ask."""
+        """Let a majority confirm the leader, and return its last entry.
+
+        Returns None if the leader does not support linearizable reads.
+        """
         session = Session(leader, self.clock, self.timeout)
         yield Open(leader, self.timeout)
         yield from session.open(self.database, lists=False)
@@ -201,6 +211,7 @@ class Sources:
         while new := [each for each in known if each not in errors and each not in ranks]:
             members = FanOut(new, connect, membership.leader, self.clock)
             answers = yield from members.run(members.ask(ask, lambda _: False))
+
             errors.update(members.errors)
             for address, (entries, peer) in answers.items():
                 ranks[address] = -entries, trust(peer)
