@@ -116,43 +116,53 @@ class Reader:
         return LoadState(self.position, self._hash.hexdigest() if self.position else "")
 
     def skip(self, count: int) -> int:
-        """Read up to `count` operations without using them; returns how many there were."""
+        """Read up to `count` operations without using them, and return how many there were."""
         done = 0
         while done < count and self._next() is not None:
             done += 1
         return done
 
     def batch(self) -> Batch | None:
-        """Return the next batch; None at the end."""
+        """Return the next batch, or None at the end."""
         steps: list[Step] = []
-        start = insert = ""
-        count = size = 0
+        start = ""  # the last INSERT, up to VALUES
+        insert = ""  # the same, with its placeholders
+        count = 0
+        size = 0
+
         while count < self._max_rows and size < _MAX_BYTES:
             operation = self._next()
             if operation is None:
                 break
+
             count += 1
             sql, values, _ = operation
             if values is None:
                 steps.append((sql, None))
                 continue
+
             size += self._size
             if self._source.has_raw_text and any(isinstance(each, RawText) for each in values):
                 steps.append((operation.with_values(map(literal, values)), None))
                 continue
+
+            # Consecutive rows for the same INSERT share one step.
             if sql != start:
-                start, insert = sql, operation.with_values("?" * len(values))
+                start = sql
+                insert = operation.with_values("?" * len(values))
             rows = steps[-1][1] if steps and steps[-1][0] == insert else None
             if rows is None:
                 steps.append((insert, [values]))
             else:
                 rows.append(values)
+
         return Batch(steps, self.state) if steps else None
 
     def _next(self) -> Operation | None:
         operation = next(self._operations, None)
         if operation is None:
             return None
+
         self.position += 1
         if operation.sql != self._last_sql:
             self._last_sql = operation.sql
@@ -198,10 +208,12 @@ class Loader:
         while (batch := reader.batch()) is not None:
             yield from self._load.advance(batch.state, partial(self._apply, batch.steps))
             self._report_progress()
+
         yield from self._verify()
         # The source may break foreign keys as well, so this is only reported.
         violations = yield from self._count_violations()
         yield from self._probe_schema()
+
         yield from self._load.advance(None, lambda: self._load.execute(f"DROP TABLE {LOAD_TABLE}"))
         tables = {table.name: table.rows for table in self._source.tables}
         return Loaded(tables, resumed, violations)
@@ -222,14 +234,16 @@ class Loader:
     def _prepare(self) -> Flow[LoadState]:
         """Return the progress of an interrupted load, or make the target ready for a new one.
 
-        `ProgrammingError` if the target is not empty and may not be overwritten.
+        Raises `ProgrammingError` if the target is not empty and may not be overwritten.
         """
         if self._options.overwrite:
             yield from self._clear()
             return START
+
         state = yield from self._load.recorded()
         if state is not None:
             return state
+
         objects = yield from self._load.query(_OBJECTS)
         if any(name != TOKEN_TABLE for name, _ in objects):
             raise ProgrammingError(
@@ -250,11 +264,13 @@ class Loader:
             for name, kind in objects:
                 if kind == wanted and name != TOKEN_TABLE:
                     yield from self._load.execute(f"DROP {keyword} IF EXISTS {quoted(name)}")
+
         # The members may lack a collation or a tokenizer of the source. An error here undoes all.
         yield from self._load.execute("SAVEPOINT trial")
         yield from self._run((sql, None) for sql in self._source.definitions())
         yield from self._load.execute("ROLLBACK TO trial")
         yield from self._load.execute("RELEASE trial")
+
         yield from self._create_state()
 
     def _create_state(self) -> Flow[None]:
@@ -265,7 +281,10 @@ class Loader:
 
     def _apply(self, batch: list[Step]) -> Flow[None]:
         for has_rows, steps in groupby(batch, lambda step: step[1] is not None):
-            yield from (self._insert if has_rows else self._run)(steps)
+            if has_rows:
+                yield from self._insert(steps)
+            else:
+                yield from self._run(steps)
 
     def _insert(self, steps: Iterable[Step]) -> Flow[None]:
         """Run each statement once for each of its rows."""
@@ -343,7 +362,7 @@ class Loader:
         return digest.hexdigest()
 
     def _count_violations(self) -> Flow[int | None]:
-        """Count rows that break foreign keys; None if SQLite cannot check them."""
+        """Count rows that break foreign keys. Return None if SQLite cannot check them."""
         try:
             count = yield from self._each_row("PRAGMA foreign_key_check", len)
         except OperationalError as error:
@@ -351,6 +370,7 @@ class Loader:
                 raise
             _log.warning("foreign keys cannot be checked: %s", error.details)
             return None
+
         if count:
             _log.warning("%d rows break foreign keys, as in the source", count)
         return count

@@ -63,7 +63,7 @@ class HashingReader(Protocol):
         """The progress after all items that were read so far."""
 
     def skip(self, count: int) -> int:
-        """Read up to `count` items without using them; returns how many there were."""
+        """Read up to `count` items without using them, and return how many there were."""
 
 
 class ResumableLoad:
@@ -90,7 +90,7 @@ class ResumableLoad:
         return self._committed or START
 
     def recorded(self) -> Flow[LoadState | None]:
-        """Read the progress from the target; None if it has no record of this load."""
+        """Read the progress from the target. Return None if it has no record of this load."""
         record = self._record
         if not (yield from self.query(_HAS_TABLE, (record.table,))):
             return None
@@ -98,7 +98,7 @@ class ResumableLoad:
         return LoadState(*rows[0]) if rows else None
 
     def resume(self, reader: HashingReader, state: LoadState) -> Flow[bool]:
-        """Skip the items up to the recorded `state`; False if the source has changed."""
+        """Skip the items up to the recorded `state`. Return False if the source has changed."""
         while (missing := state.position - reader.state.position) > 0:
             if not reader.skip(min(YIELD_EVERY, missing)):
                 break
@@ -118,6 +118,7 @@ class ResumableLoad:
                 return  # the last attempt was applied; only its response was lost
             if stored != self._committed:
                 raise self._conflict()
+
             yield from job()
             if state is not None:
                 yield from self.execute(self._record.write, (*state, *self._record.key))

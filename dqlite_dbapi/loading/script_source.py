@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 _log = get_logger("dqlite_dbapi.load")
 #: The file type is detected from at most this many characters and lines.
-_HEAD, _HEAD_LINES = 1 << 16, 20
+_HEAD = 1 << 16
+_HEAD_LINES = 20
 #: Errors that no further text can fix. WINDOW, OVER and FILTER are keywords only in context.
 _FINAL_ERROR = re.compile(
     r'near "(?!(?:EXPLAIN|WINDOW|OVER|FILTER)").*syntax error|unrecognized token: "[0-9#$]',
@@ -65,7 +66,10 @@ _UNSAFE = ("fts3_tokenizer", "load_extension")
 #: PRAGMAs that affect the whole process, or other files.
 _IGNORED_PRAGMAS = frozenset(
     {
-        *("data_store_directory", "hard_heap_limit", "mmap_size", "soft_heap_limit"),
+        "data_store_directory",
+        "hard_heap_limit",
+        "mmap_size",
+        "soft_heap_limit",
         "temp_store_directory",
     }
 )
@@ -78,30 +82,36 @@ def read_script(
 
     `script` is the text, its lines or statements, or the path of a file. `encoding` of the file;
     None: the one that its first bytes indicate, or UTF-8. The script cannot attach other files.
-    `DataError` names the statement that failed, or says that the end of the script is missing;
+
+    Raises `DataError` if a statement fails or the end of the script is missing, and
     `InterfaceError` if there is no such file.
     """
     if isinstance(script, str) and _is_file(script):
         script = Path(script)
     elif isinstance(script, str) and _FILE_NAME.fullmatch(script):
         raise InterfaceError(f"there is no file {script}")
+
     if isinstance(script, os.PathLike):
         with opened_text(script, encoding) as file:
             _run_all(_checked_lines(file, os.fspath(script)), path)
+    elif isinstance(script, str):
+        _run_all(script.splitlines(True), path)
     else:
-        _run_all(script.splitlines(True) if isinstance(script, str) else _with_ends(script), path)
+        _run_all(_with_ends(script), path)
 
 
 def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
-    """Return the lines of a file. `DataError` at once if its first lines are not SQL.
+    """Return the lines of a file. Raises `DataError` at once if its first lines are not SQL.
 
     Without a semicolon, a file of another kind would be read whole, as one statement.
     """
     head = file.read(_HEAD)
     refuse_other_kinds(head, name)
+
     whole_words = io.StringIO(head[: max(head.rfind("\n"), head.rfind(" "), 0)], newline="")
+    statements = scan(islice(whole_words, _HEAD_LINES), _SETTING)
     # Two, since the first column name of a CSV file may be valid SQL: `Release Date;Title`.
-    for count, line in enumerate(islice(scan(islice(whole_words, _HEAD_LINES), _SETTING), 2)):
+    for count, line in enumerate(islice(statements, 2)):
         error = _syntax_error(line.statement)
         if error and (separator := _separator(head)):
             raise DataError(
@@ -110,6 +120,8 @@ def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
             )
         if error and not count:
             raise _failure(error, line, is_first=True) from error
+
+    # The head may end within a line, which the file's next line completes.
     *lines, last = head.split("\n")
     return chain((f"{line}\n" for line in lines), [last + file.readline()], file)
 
@@ -132,6 +144,7 @@ def _separator(head: str) -> str | None:
     lines = [re.sub('"[^"]*"', "", line) for line in head.splitlines()[:_HEAD_LINES] if line]
     if any(line.endswith(");") for line in lines):  # SQL with a mistake
         return None
+
     for separator in "\t,|;":
         counts = [line.count(separator) for line in lines]
         is_regular = len(lines) > 1 and counts.count(counts[0]) > len(lines) / 2
@@ -142,9 +155,12 @@ def _separator(head: str) -> str | None:
 
 def _failure(error: Exception, line: Line, *, is_first: bool) -> DataError:
     reason = shortened(str(error), 200)  # SQLite quotes a token, which may be most of the file
+    hint = _hint(reason, line.statement)
+    if not hint and is_first:
+        hint = _not_sql_hint(line.statement)
     return DataError(
         f"the script failed in SQLite: {reason}, in line {line.number}: {shown(line.statement)}",
-        hint=_hint(reason, line.statement) or (_not_sql_hint(line.statement) if is_first else None),
+        hint=hint,
     )
 
 
@@ -164,6 +180,7 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
         if sqlite3.sqlite_version_info < (3, 50):  # newer dumps write line ends with this function
             database.create_function("unistr", 1, unistr, deterministic=True)
         database.set_authorizer(_authorize)
+
         unseen: set[str] = set()
         last = ""
         has_warned = False
@@ -172,14 +189,17 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
             declared = _DECLARED.match(last)
             if declared is not None:
                 unseen.add(declared[1].replace("''", "'"))
+
             try:
                 if not _VACUUM.fullmatch(last):  # the copy of the file is compact anyway
                     _run_chunked(database, last, unseen)
             except (sqlite3.Error, sqlite3.Warning, ValueError, MemoryError) as error:
                 raise _failure(error, line, is_first=not count) from error
+
             if not has_warned and (note := misleading_name(line)):
                 _log.warning("%s", note)
                 has_warned = True
+
         if database.in_transaction:
             raise DataError(
                 "the script ends within a transaction, so its end is missing",
@@ -247,7 +267,7 @@ _ESCAPE = re.compile(
 
 
 def _run_chunked(database: sqlite3.Connection, statement: str, unseen: set[str]) -> None:
-    """Execute a statement; an INSERT of many rows as several, which takes less memory."""
+    """Execute a statement. An INSERT of many rows runs as several, which takes less memory."""
     import sqlite3
 
     chunks = split_insert(statement)
@@ -255,6 +275,7 @@ def _run_chunked(database: sqlite3.Connection, statement: str, unseen: set[str])
     if first is statement:
         _run(database, statement, unseen)
         return
+
     database.execute("SAVEPOINT dqlite_parts")
     try:
         for chunk in chain([first], chunks):
@@ -280,11 +301,14 @@ def _run(database: sqlite3.Connection, statement: str, unseen: set[str]) -> None
     except sqlite3.Error as error:
         if str(error).removeprefix("no such table: ") in unseen:
             return  # a row for a virtual table, which the shadow tables contain too
+
         _, is_collation, name = str(error).partition("no such collation sequence: ")
         if is_collation:  # the members may have it
             database.create_collation(name, lambda left, right: (left > right) - (left < right))
             database.execute(statement)
             return
+
+        # The dump may create a shadow table that its virtual table has already made.
         tables = dict(database.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'"))
         owner = _owner(tables, statement)
         if owner is None:

@@ -38,6 +38,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
             present = [name for name in names if path.with_name(name).exists()]
             if len(present) == 1 and not _is_in_wal_mode(path):
                 raise
+
             folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
             copy = Path(stack.enter_context(folder))
             for name in present:
@@ -59,12 +60,14 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     if schema_stubs.understands(database):
         yield database
         return
+
     if is_own:
         schema = schema_stubs.definitions(database)
         tables = {each for each in schema if each.kind == "table"}
         if tables <= set(schema_stubs.for_reading(tables)):
             yield database
             return
+
     with ExitStack() as stack:
         folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
         path = Path(stack.enter_context(folder)) / "copy.db"
@@ -93,6 +96,7 @@ def _load_extensions(database: sqlite3.Connection, paths: Sequence[str | os.Path
                 f"cannot load {path}: this Python's sqlite3 was built without extensions",
                 hint="use another Python, such as that of Debian, uv or conda",
             )
+
         database.enable_load_extension(True)
         try:
             database.load_extension(os.fspath(path))
@@ -115,7 +119,9 @@ def open_source(
     """Read from a file, or from an open connection, which stays open.
 
     `extensions` are loaded into the connection that reads.
-    `DataError` if SQLite cannot read the source, `InterfaceError` if the file does not exist.
+
+    Raises `DataError` if SQLite cannot read the source, and `InterfaceError` if the file does not
+    exist or an extension fails to load.
     """
     import sqlite3
 
@@ -129,6 +135,7 @@ def open_source(
             # of a database is opened by SQLite alone, unless SQLite cannot read it.
             if path.stat().st_size % 512:
                 require_database(path)
+
         with reading("source"):
             if not isinstance(source, sqlite3.Connection):
                 source = stack.enter_context(_read_only(path))

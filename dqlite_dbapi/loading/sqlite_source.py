@@ -51,7 +51,8 @@ class Operation(NamedTuple):
 
     def with_values(self, values: Iterable[str]) -> str:
         """Return the whole INSERT, with SQL for each value."""
-        return f"{self.sql}({self.row.format(*values) if self.row else ', '.join(values)})"
+        row = self.row.format(*values) if self.row else ", ".join(values)
+        return f"{self.sql}({row})"
 
 
 @dataclass
@@ -132,6 +133,7 @@ class Source:
         self._owns_transaction = not database.in_transaction
         self._running: Generator[Operation, None, None] | None = None
         self.has_raw_text = False
+
         database.text_factory = self._text
         try:
             if self._owns_transaction:
@@ -170,24 +172,29 @@ class Source:
     def _operations(self) -> Generator[Operation, None, None]:
         for table in self.tables:
             yield Operation(table.create)
+
         # Indexes are built faster after the rows. But each is one transaction then, and members
         # refuse too large ones.
         is_large = self._rows(_SIZE)[0][0] > _LARGE
         if is_large:
             yield from self._create_all("index")
+
         for table in self.tables:
             table.rows = 0
-            insert, template = table.insert, table.row
+            insert = table.insert
+            template = table.row
             with closing(self.iterate(table.select)) as rows:
                 for row in rows:
                     table.rows += 1
                     yield Operation(insert, row, template)
+
         yield from self._sequences()
         yield from self._full_text_settings()
         if not is_large:
             yield from self._create_all("index")
         yield from self._create_all("view")
         yield from self._create_all("trigger")  # they must not run for the rows
+
         yield from self._statistics()
         for pragma in ("application_id", "user_version"):
             value = self._rows(f"PRAGMA {pragma}")[0][0]
@@ -220,6 +227,7 @@ class Source:
         for kind, name, _ in self._schema:
             if kind == "view":
                 yield name, f"SELECT * FROM {quoted(name)}"
+
         owners = self._rows("SELECT DISTINCT tbl_name FROM sqlite_master WHERE type = 'trigger'")
         for (owner,) in owners:
             try:
@@ -263,12 +271,14 @@ class Source:
     def _read_tables(self) -> list[Table]:
         tables = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
         kinds = TableKinds.of(tables, lambda: self._rows("PRAGMA main.table_list"))
+
         # Shadow tables are not copied: the virtual table in the target makes and fills its own.
         shadows = set(kinds.shadows)
         for name, sql in tables:
             virtual = kinds.virtual.get(fold(name))
             if virtual and any(virtual.owns(each) is None for each in kinds.possible_shadows):
                 shadows |= kinds.possible_shadows & self._shadow_names(sql)
+
         schema_stubs.add_collations(self._database)
         return [
             self._virtual_table(kinds.virtual[fold(name)], sql)
@@ -293,9 +303,11 @@ class Source:
             self._rows("RELEASE dqlite_shadows")
 
     def _virtual_table(self, table: VirtualTable, sql: str) -> Table:
-        name, rowid = table.name, ("rowid",) if table.is_full_text else ()
+        name = table.name
+        rowid = ("rowid",) if table.is_full_text else ()
         if table.is_contentless:
             raise NotSupportedError(f"cannot copy the full-text table {name} without its text")
+
         if schema_stubs.can_read(self._database, name):
             columns = [column for column, _, _ in self._columns(name)]
             forms = [
@@ -303,6 +315,7 @@ class Source:
             ]
             row = ", ".join(forms) if set(forms) != {"{}"} else ""
             return Table(name, sql, (*rowid, *columns), is_virtual=True, row=row)
+
         if table.text is None:
             raise NotSupportedError(
                 f"Python's SQLite cannot read the virtual table {name} ({table.module})",
@@ -318,6 +331,7 @@ class Source:
 
         if name == TOKEN_TABLE:
             sql = sql.replace("CREATE TABLE", "CREATE TABLE IF NOT EXISTS", 1)
+
         try:
             columns = self._columns(name)
         except sqlite3.OperationalError:
@@ -327,6 +341,7 @@ class Source:
                 f"Python's SQLite {sqlite3.sqlite_version} cannot read the table {name}",
                 hint="run this with a Python that has a newer SQLite",
             )
+
         rowid = () if self._has_alias(name, columns) else self._rowid(name)
         return Table(name, sql, (*rowid, *(column for column, _, _ in columns)))
 
@@ -342,7 +357,7 @@ class Source:
         return key == ["INTEGER"] and not any(index[3] == "pk" for index in indexes)
 
     def _rowid(self, table: str) -> tuple[str, ...]:
-        """A name for the rowid that no column has; empty for tables WITHOUT ROWID."""
+        """Return a name for the rowid that no column has, or () for a table WITHOUT ROWID."""
         import sqlite3
 
         rows = self._rows(f"PRAGMA table_xinfo({quoted(table)})")
@@ -364,7 +379,8 @@ class Source:
         """Yield what was set for FTS5 tables, such as their ranking and secure-delete."""
         for table in self.tables:
             if table.is_virtual and VirtualTable.of(table.name, table.create).module == "fts5":
-                name, settings = quoted(table.name), quoted(f"{table.name}_config")
+                name = quoted(table.name)
+                settings = quoted(f"{table.name}_config")
                 for row in self._rows(f"SELECT k, v FROM {settings} WHERE k != 'version'"):
                     values = ", ".join(map(literal, row))
                     yield Operation(f"INSERT INTO {name} ({name}, rank) VALUES ({values})")
@@ -399,13 +415,14 @@ def _is_like_view(name: str, sql: str) -> bool:
 def check_source(source: Source) -> Flow[None]:
     """Check that all of a source can be read, before it overwrites the target.
 
-    `DataError` if it is empty; an error of `sqlite3` if it is damaged.
+    Raises `DataError` if it is empty, and an error of `sqlite3` if it is damaged.
     """
     if source.is_empty:
         raise DataError(
             "the source is empty, so the tables of the target were kept",
             hint="a full disk leaves such files",
         )
+
     for table in source.tables:
         for number, _ in enumerate(source.iterate(table.select)):
             if not number % YIELD_EVERY:
