@@ -100,6 +100,7 @@ class ClusterCursor(Cursor[Any]):
             self._require_open()
             self._clear_result()
             return self
+
         if self._connection._max_parameters is not None:
             self._connection._check_parameter_count(sql)
         values = tuple(parameters) if isinstance(parameters, str) else parameters
@@ -152,13 +153,16 @@ def _raise_as_in_sqlite3(error: Error) -> NoReturn:
     kind: type[Error] = IntegrityError
     if not isinstance(error, IntegrityError):  # some are a `DataError` too
         kind = next(kind for kind in type(error).__mro__ if hasattr(sqlite3, kind.__name__))
+
     # Only programs that know this driver use named locks.
     if kind is type(error) or isinstance(error, (LockLost, Deadlock)):
         raise error
+
     is_cancelled = isinstance(error, Interrupted) and error.message.endswith("cancelled")
     text = INTERRUPTED if is_cancelled else error.message
     renamed = kind(text, code=error.code, address=error.address)
-    renamed.is_retryable, renamed.is_ambiguous = error.is_retryable, error.is_ambiguous
+    renamed.is_retryable = error.is_retryable
+    renamed.is_ambiguous = error.is_ambiguous
     # A disconnect has its details in the text, but programs compare that with "interrupted".
     renamed.is_disconnect = error.is_disconnect and not is_cancelled
     if isinstance(error, CommitUnknown):
@@ -189,6 +193,7 @@ class ClusterExecutor(Executor):
         """
         if not begins_in_sqlite3(statement) and self.autocommit == _LEGACY:
             implicit = False
+
         was_idle = not self.transaction.is_open
         try:
             return (yield from super().execute(statement, params, implicit=implicit, **options))
@@ -279,7 +284,8 @@ class ClusterConnection(SettingsConnection):
     def backup(self, target: sqlite3.Connection, **options: Any) -> None:
         """Copy the committed content of the database into a connection to a file.
 
-        `OperationalError` if the database was removed or never written, and that file has content.
+        Raises `OperationalError` if the database was removed or never written, and that file has
+        content.
         """
         with snapshot(self) as copy:
             is_empty = not copy.execute(_WAS_WRITTEN).fetchall()
@@ -304,6 +310,7 @@ class ClusterConnection(SettingsConnection):
 
 def _unsupported(name: str) -> Callable[..., None]:
     def refuse(_: object, *arguments: Any, **keywords: Any) -> None:
+        # `set_authorizer(None)` only removes an authorizer, so it is accepted.
         if name != "set_authorizer" or [*arguments, *keywords.values()] != [None]:
             raise NotSupportedError(f"{name}() is for files; this database belongs to a cluster")
 

@@ -44,7 +44,7 @@ _seen: dict[str, str] = {}
 
 
 def find_database(name: Any, uri: bool = False) -> str | None:
-    """Return the URL of the database of a cluster that `name` stands for; None for any other.
+    """Return the URL of the cluster's database that `name` stands for, or None for other names.
 
     `name`, `uri`: as for `sqlite3.connect`. A dqlite URL stands for itself. A link that is
     missing or empty is written again, with a warning in the log.
@@ -57,6 +57,7 @@ def find_database(name: Any, uri: bool = False) -> str | None:
         text = unquote(parts.path)
         if os.name == "nt" and text[2:3] == ":":  # file:///C:/folder
             text = text.removeprefix("/")
+
     if is_url(text):
         return text
     if text in ("", ":memory:") or "\0" in text:
@@ -70,10 +71,14 @@ def _follow(file: Path) -> str | None:
     # Match the name that was passed to `run`, or another name of the same file.
     names = os.path.abspath(file), os.path.realpath(file)
     resolved = {os.path.realpath(name): url for name, url in declared.items()}
-    named, linked = declared.get(names[0]) or resolved.get(names[1]), read_link(file)
+    named = declared.get(names[0]) or resolved.get(names[1])
+    linked = read_link(file)
+
     if linked is not None:
         _seen.update(dict.fromkeys(names, linked))
         return named or linked
+
+    # The file is not a link now, but a program may have deleted or replaced one.
     former = named or read_link(backup_path(file)) or _seen.get(names[0]) or _seen.get(names[1])
     if former is None:
         return None
@@ -92,7 +97,9 @@ def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
     _log.warning(
         "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
         " if that is intended, run `rm -f %s`",
-        *(file, shown_url(url), shell_words(backup_path(Path(file)))),
+        file,
+        shown_url(url),
+        shell_words(backup_path(Path(file))),
     )
 
 
@@ -109,7 +116,8 @@ def _restore_link(file: Path, url: str) -> None:
         _log.warning(
             "%s was missing or empty, and is a link to %s again: that database still has its"
             " tables and rows, which `dqlite-py drop-database` removes",
-            *(file, shown_url(url)),
+            file,
+            shown_url(url),
         )
 
 
@@ -125,7 +133,7 @@ def declared_links() -> dict[str, str]:
 
 
 def read_link(file: Path) -> str | None:
-    """Return the URL that a file consists of; None for any other file, and if there is none.
+    """Return the URL that a file consists of, or None if the file is missing or is not a link.
 
     A relative `dir` in it counts from the folder of the link, and is returned as an absolute one.
     """
@@ -136,6 +144,7 @@ def read_link(file: Path) -> str | None:
         content = file.read_text(encoding="utf-8").removeprefix(_HEADER).strip()
     except (OSError, ValueError):
         return None
+
     if not is_url(content) or len(content.splitlines()) != 1:
         return None
     return with_absolute_dir(content, os.path.dirname(os.path.realpath(file)))
@@ -172,8 +181,10 @@ def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
 
 def _write(file: Path, url: str) -> None:
     content = f"{_HEADER}{url}\n".encode().ljust(_MIN_SIZE, b"\n")
+    # `read_link` takes a file of such a size for a database.
     if len(content) % _MIN_PAGE_SIZE == 0:
         content += b"\n"
+
     new = file.with_name(f".{file.name}.{os.getpid()}.{threading.get_ident()}")
     mode = 0o666 if shown_url(url) == url else 0o600  # only its owner may read a password
     new.unlink(missing_ok=True)  # one that a crash has left would keep its mode

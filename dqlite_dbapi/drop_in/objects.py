@@ -1,7 +1,7 @@
 """The classes of `dqlite_dbapi.sqlite3`, which serve both files and databases in a cluster.
 
 Programs subclass them before they know what they will open. So each object is a proxy for `_real`:
-a connection or a cursor of either `sqlite3` or `drop_in.cluster`.
+a connection or a cursor of either `sqlite3` or `drop_in.cluster_connection`.
 """
 
 from __future__ import annotations
@@ -102,6 +102,7 @@ class Connection(_Proxy, metaclass=_ConnectionMeta):
         # Python 3.10 and 3.11 have no such argument, and refuse it.
         if sys.version_info >= (3, 12) or autocommit != LEGACY_TRANSACTION_CONTROL:
             options["autocommit"] = autocommit
+
         url = find_database(database, uri)
         if url is None:
             self._real = sqlite3.connect(
@@ -113,6 +114,7 @@ class Connection(_Proxy, metaclass=_ConnectionMeta):
                 **options,
             )
             return
+
         check_isolation_level(isolation_level)
         options["autocommit"] = autocommit
         # `sqlite3` takes any number, and does not wait if it is negative.
@@ -165,7 +167,16 @@ class Connection(_Proxy, metaclass=_ConnectionMeta):
 
 
 def connect(database: Any, *arguments: Any, **options: Any) -> Any:
-    """Open a file, or the database of a cluster that it stands for, as `sqlite3.connect` does."""
+    """Open a file, or the database of a cluster that it stands for, as `sqlite3.connect` does.
+
+    Args:
+        database: A dqlite URL, the path of a link, or any name that `sqlite3` accepts.
+        *arguments: The other positional arguments of `sqlite3.connect`.
+        **options: Its keyword arguments.
+
+    Returns:
+        A `Connection`, or the result of `factory` if you pass one.
+    """
     # The fifth argument after the name, as in `sqlite3`.
     factory = arguments[4] if len(arguments) > 4 else options.get("factory")  # noqa: PLR2004
     return (factory or Connection)(database, *arguments, **options)
@@ -195,8 +206,12 @@ def _delegate_rest(proxy: type, standard: type) -> None:
         if (name.startswith("_") and name != "__call__") or name in vars(proxy):
             continue
         is_exception = isinstance(value, type) or name.endswith(("Error", "Warning"))
-        exception = getattr(sqlite3, name) if is_exception else None
-        setattr(proxy, name, exception or (_method if callable(value) else _attribute)(name))
+        if is_exception:
+            setattr(proxy, name, getattr(sqlite3, name))
+        elif callable(value):
+            setattr(proxy, name, _method(name))
+        else:
+            setattr(proxy, name, _attribute(name))
 
 
 _delegate_rest(Connection, sqlite3.Connection)

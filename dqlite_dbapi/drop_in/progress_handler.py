@@ -30,6 +30,7 @@ def calling_handler(handler: Callable[[], object], cancel: Callable[[], None]) -
 
     if _wants_cancel(handler):
         raise OperationalError(INTERRUPTED, code=STATEMENT_ENDED)
+
     thread = threading.Thread(target=watch, name="dqlite-progress", daemon=True)
     thread.start()
     try:

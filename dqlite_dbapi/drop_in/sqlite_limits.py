@@ -70,7 +70,7 @@ class SettingsConnection(Connection[Any]):
     def setlimit(self, category: int, limit: int, /) -> int:
         """Set a limit, and return the former one. As in SQLite, it cannot exceed the default.
 
-        `NotSupportedError` for an attempt to lower another limit than that for parameters.
+        Raises `NotSupportedError` for an attempt to lower any limit but that for parameters.
         """
         former = self.getlimit(category)
         is_lower = 0 <= limit < _LIMITS[category]
@@ -97,7 +97,7 @@ class SettingsConnection(Connection[Any]):
         return _FIXED[op]
 
     def setconfig(self, op: int, enable: bool = True, /) -> None:
-        """Set a switch; `NotSupportedError` if members keep it and results depend on it."""
+        """Set a switch. Raises `NotSupportedError` if members keep it and results depend on it."""
         if op in _PRAGMAS:
             self.execute(f"PRAGMA {_PRAGMAS[op]} = {bool(enable):d}")
         if self.getconfig(op) != bool(enable) and op not in _HARMLESS:
