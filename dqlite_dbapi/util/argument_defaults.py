@@ -28,11 +28,13 @@ def plain_defaults(function: F) -> F:
     """Make `inspect.signature` show such defaults as `str` and `float`, which tools expect."""
     signature = inspect.signature(function)
     plain: dict[type, type] = {DefaultText: str, DefaultSeconds: float}
-    parameters = [
-        each.replace(default=kind(each.default))
-        if (kind := plain.get(type(each.default)))
-        else each
-        for each in signature.parameters.values()
-    ]
+    parameters = []
+    for parameter in signature.parameters.values():
+        kind = plain.get(type(parameter.default))
+        if kind is None:
+            parameters.append(parameter)
+        else:
+            parameters.append(parameter.replace(default=kind(parameter.default)))
+
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
     return function

@@ -12,7 +12,7 @@ LOCK_FILE = "member.lock"
 
 
 def member_folder(directory: str | os.PathLike[str]) -> Path:
-    """Return the folder with the member's files; the directory itself if it has no member yet."""
+    """Return the folder with the member's files, or the directory if it has no member yet."""
     subfolder = Path(directory, SUBFOLDER)
     is_nested = os.path.lexists(subfolder) or os.path.isdir(Path(directory, LOCK_FILE))
     return subfolder if is_nested else Path(directory)

@@ -19,6 +19,7 @@ def sync(path: Path) -> None:
     # Windows cannot open folders, and syncs only what is open for writing.
     if os.name == "nt" and path.is_dir():
         return
+
     try:
         descriptor = os.open(path, os.O_RDWR if os.name == "nt" else os.O_RDONLY)
         try:

@@ -76,8 +76,11 @@ def _one_line(record: logging.LogRecord) -> bool:
         message = record.getMessage()
     except (TypeError, ValueError):  # `logging` reports this, and does not disturb the caller
         return True
-    if (line := printable(message)) != message:
-        record.msg, record.args = line, ()
+
+    line = printable(message)
+    if line != message:
+        record.msg = line
+        record.args = ()
     return True
 
 

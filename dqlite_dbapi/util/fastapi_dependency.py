@@ -46,7 +46,7 @@ class DependencySignature:
 
 @cache
 def _signature(commit: Callable[[], object]) -> inspect.Signature | None:
-    """Return a signature that depends on `commit`; None if FastAPI is too old for that."""
+    """Return a signature that depends on `commit`, or None if FastAPI is too old for that."""
     fastapi = sys.modules["fastapi"]
     version = tuple(map(int, re.findall(r"\d+", fastapi.__version__)[:2]))
     if version < _HAS_SCOPES:
@@ -57,6 +57,7 @@ def _signature(commit: Callable[[], object]) -> inspect.Signature | None:
                 fastapi.__version__,
             )
         return None
+
     ends_with_handler = fastapi.Depends(commit, scope="function", use_cache=False)
 
     # FastAPI does not let a generator depend directly on one that ends before it.

@@ -61,28 +61,30 @@ def require_database(path: Path) -> None:
         head = file.read(_HEAD_SIZE)
     if not head or head.startswith(_DATABASE):
         return
+
     for prefix, (kind, hint) in _SIGNATURES.items():
         if head.startswith(prefix):
             raise DataError(f"{path} is {kind}, not a SQLite file", hint=hint)
+
     is_text = head.startswith(tuple(_BOMS)) or b"\0" not in head
-    raise DataError(
-        f"{path} is not a SQLite file",
-        hint="use load for SQL scripts and CSV files"
-        if is_text
-        else "decrypt it first, if it is encrypted",
-    )
+    if is_text:
+        hint = "use load for SQL scripts and CSV files"
+    else:
+        hint = "decrypt it first, if it is encrypted"
+    raise DataError(f"{path} is not a SQLite file", hint=hint)
 
 
 def encoding_of(head: bytes, name: str, wanted: str | None = None) -> str:
     """Return the encoding of a text that begins with `head`: its BOM's, else `wanted` or UTF-8.
 
-    `DataError` if it is no text, or in UTF-16 without a BOM. `name` stands for it in the message.
+    Raises `DataError` if it is not text, or is UTF-16 without a BOM. The message calls it `name`.
     """
     for bom, encoding in _BOMS.items():
         if head.startswith(bom):
             return encoding
     if wanted is not None:
         return wanted
+
     for prefix, (kind, hint) in _SIGNATURES.items():
         if head.startswith(prefix):
             raise DataError(f"{name} is {kind}", hint=hint)
@@ -102,13 +104,15 @@ def refuse_other_kinds(text: str, name: str) -> None:
 
 
 def _kind_of_json(head: str) -> str | None:
-    """Return JSON or JSON Lines; None if only the first value of a row is JSON."""
+    """Return "JSON" or "JSON Lines", or None if only the first value of a row is JSON."""
     import json
 
     try:
-        rest = head[json.JSONDecoder().raw_decode(head)[1] :].lstrip(" \r")
+        _, end = json.JSONDecoder().raw_decode(head)
     except (ValueError, RecursionError):  # it goes on behind the head
         return "JSON"
+
+    rest = head[end:].lstrip(" \r")
     if not rest.strip():
         return "JSON"
     return "JSON Lines" if rest.startswith("\n") else None
@@ -128,6 +132,7 @@ def opened_text(path: str | os.PathLike[str], encoding: str | None = None) -> It
             text = io.TextIOWrapper(file, chosen, newline=None if _has_cr_endings(head) else "")
         except LookupError:
             raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
+
         try:
             yield text
         except UnicodeError as error:
@@ -143,6 +148,7 @@ def decoded(data: bytes, name: str, encoding: str | None = None) -> str:
         raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
     except UnicodeError as error:
         raise _decode_error(name, chosen, _bad_line(io.BytesIO(data), chosen), error) from error
+
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise DataError(f"{name} contains a NUL character in line {line}")
@@ -163,7 +169,7 @@ def _decode_error(name: str, encoding: str, line: int | None, error: Exception) 
 def _bad_line(file: BinaryIO, encoding: str) -> int | None:
     """Return the number of the first line that cannot be decoded.
 
-    None if it is not known: for wide encodings and pipes.
+    Returns None for wide encodings and pipes, where it is not known.
     """
     if encoding.startswith(("utf-16", "utf-32")) or not file.seekable():
         return None

@@ -18,18 +18,19 @@ class Link(NamedTuple):
 
     @classmethod
     def from_der(cls, certificate: bytes) -> Link:
-        """Read a certificate in DER form; ValueError or IndexError if it is none."""
+        """Read a certificate in DER form. Raises ValueError or IndexError if it is malformed."""
         _, whole = _elements(certificate)[0]
         _, signed = _elements(whole)[0]
+        # These are: serial number, signature, issuer, validity, subject, public key.
         fields = [content for tag, content in _elements(signed) if tag != _VERSION]
+
         tag, end = _elements(fields[3])[1]
         text = end.decode()
         if tag == _UTC_TIME:
             text = ("20" if text < "50" else "19") + text
-        year, month, day, hour, minute, second = (
-            int(text[:4]),
-            *(int(text[at : at + 2]) for at in range(4, 14, 2)),
-        )
+        year = int(text[:4])
+        month, day, hour, minute, second = (int(text[at : at + 2]) for at in range(4, 14, 2))
+
         expires = datetime(year, month, day, hour, minute, second, tzinfo=timezone.utc)
         return cls(fields[5], expires.timestamp())
 
@@ -48,12 +49,16 @@ def verified_chain(connection: Any) -> list[bytes]:
 
 def _elements(data: bytes) -> list[tuple[int, bytes]]:
     """Split DER into tags and contents."""
-    elements, at = [], 0
+    elements = []
+    at = 0
     while at < len(data):
-        tag, size, at = data[at], data[at + 1], at + 2
+        tag = data[at]
+        size = data[at + 1]
+        at += 2
         if size & _LONG:
             digits = size - _LONG
-            size, at = int.from_bytes(data[at : at + digits], "big"), at + digits
+            size = int.from_bytes(data[at : at + digits], "big")
+            at += digits
         elements.append((tag, data[at : at + size]))
         at += size
     return elements
