@@ -31,8 +31,10 @@ else:
     _spec = PathFinder.find_spec("sqlite3", _paths)
     if _spec is None or _spec.loader is None:
         raise ModuleNotFoundError("No module named 'sqlite3'", name="sqlite3")
+
     __path__ = _spec.submodule_search_locations or []  # where it finds `sqlite3.dbapi2`
-    standard = _module = module_from_spec(_spec)
+    standard = module_from_spec(_spec)
+    _module = standard
     _spec.loader.exec_module(standard)
     is_to_be_replaced = True
 
