@@ -95,6 +95,7 @@ class MemberHold:
         self.key = _key(options)
         self.is_active = True  #: set it to False to end the hold without a wait
         self._directory_id = ""  # from the first start, which alone may make a new directory
+
         notice_fork()
         with _lock:
             _holds.add(self)
@@ -105,10 +106,18 @@ class MemberHold:
         return not self._directory_id and "connect_timeout" not in self._options.given
 
     def start(self, deadline: float, *, waits_for_stop: bool = False) -> Flow[MemoryNodeStore]:
-        """Ensure that the member is listening by `deadline` (monotonic); return its addresses.
+        """Ensure that the member is listening.
 
-        `waits_for_stop`: go past the deadline while the previous member completes its archive.
-        `OperationalError` if it does not start, and `NotSupportedError` where no member can run.
+        Args:
+            deadline: When to give up, in monotonic seconds.
+            waits_for_stop: Go past the deadline while the previous member completes its archive.
+
+        Returns:
+            A flow whose result is the store with the member's addresses.
+
+        Raises:
+            OperationalError: The member does not start.
+            NotSupportedError: No member can run here.
         """
         self.is_active = True  # an earlier attempt to connect may have failed
         yield Call(partial(self.start_blocking, deadline, waits_for_stop=waits_for_stop))
@@ -119,6 +128,7 @@ class MemberHold:
         options = self._options
         if not options.create:
             _require_directory(options)
+
         if self.key not in _members and len(_members) > _MAX_UNUSED:
             gc.collect()  # only this frees a forgotten engine, and with it its hold
         member = _members.get(self.key) or _new_member(options)
@@ -137,6 +147,7 @@ class MemberHold:
                 if not (waits_for_stop and getattr(error, "is_behind_stop", False)):
                     raise _dbapi_error(error, OperationalError) from error
             deadline = time.monotonic() + options.connect_timeout  # a stop has limits of its own
+
         self._directory_id = member.directory_id
         _require_no_error(member)
 
@@ -157,11 +168,13 @@ class MemberHold:
 
     def close(self) -> None:
         """End the hold. If it was the last one of all processes, wait until the member stops."""
-        key, self.is_active = self.key, False
+        key = self.key
+        self.is_active = False
         with _lock:
             member = _members.get(key)
             if member is None or key.has_cluster or _is_held(key):
                 return
+
             identity = (key.directory, member.address)
             if _detach_counts[identity] >= _MAX_DETACHES:
                 return
@@ -169,11 +182,12 @@ class MemberHold:
                 _detach_counts.clear()
             _detach_counts[identity] += 1
             _members.pop(key, None)
+
         _detach(member)
 
 
 def hold_for(options: Options) -> MemberHold | None:
-    """Return a hold on the member of the option `dir`; None without that option."""
+    """Return a hold on the member of the option `dir`, or None without that option."""
     return None if options.dir is None else MemberHold(options)
 
 
@@ -187,7 +201,10 @@ def detach_unused(directory: str | os.PathLike[str]) -> None:
 
 
 def store_of(options: Options) -> MemoryNodeStore:
-    """Return the addresses at which to look for the leader; with `dir`, none before the start."""
+    """Return the addresses at which to look for the leader.
+
+    With the option `dir`, there are none before the member has started.
+    """
     member = None if options.dir is None else _members.get(_key(options))
     if member is None:
         return shared_store(options.addresses, options.node_store, options.uses_tls)
@@ -250,6 +267,7 @@ def _require_directory(options: Options) -> None:
         reason = "has no member's files"
     else:
         return
+
     raise OperationalError(
         f"there is no database {options.database!r}: {folder} {reason}",
         code=NOT_FOUND,
@@ -263,6 +281,7 @@ def _new_member(options: Options) -> _Member:
             f"option dir needs a member, which runs only on Linux and not on {sys.platform}",
             hint=f"{_DOCKER_HINT}, and connect to dqlite://127.0.0.1:9001/{options.database}",
         )
+
     arguments = _arguments(options)
     try:
         if options.uses_tls:

@@ -32,7 +32,9 @@ class Warning(standard.Warning):  # noqa: A001 - the name is PEP 249's
 class Rollback(Exception):
     """Raise this in a `transaction()` block to roll it back; execution resumes after the block.
 
-    `transaction`: an enclosing block to leave, with all blocks inside it; None: the innermost one.
+    Args:
+        transaction: An enclosing block to leave, with all blocks inside it. By default, only the
+            innermost block is left.
     """
 
     def __init__(self, transaction: object = None) -> None:
@@ -43,11 +45,16 @@ class Rollback(Exception):
 class Error(standard.Error):
     """Base class of all errors of this distribution (PEP 249).
 
-    `code`: the (extended) error code of SQLite or dqlite, and `name`: its symbol; both None if the
-    error did not come from a member. `address`: the member in question. `hint`: advice, or None.
-
     The text of an error that SQLite has raised is SQLite's alone, since programs take the names of
     columns from it. Tracebacks show the rest below it (from Python 3.11), and `details` has all.
+
+    Attributes:
+        message: What failed, without code, member and hint.
+        code: The (extended) error code of SQLite or dqlite, or None if the error did not come from
+            a member.
+        name: The symbol of `code`, or None.
+        address: The member in question, or None.
+        hint: Advice, or None.
     """
 
     is_disconnect: bool = False  #: The connection is lost, and so is its transaction.
@@ -86,7 +93,7 @@ class Error(standard.Error):
 
     @property
     def name(self) -> str | None:
-        """Symbol of `code`, such as `SQLITE_BUSY`; None without a code."""
+        """The symbol of `code`, such as `SQLITE_BUSY`, or None without a code."""
         return None if self.code is None else code_name(self.code)
 
     @property
@@ -111,7 +118,11 @@ class Error(standard.Error):
 
     @property
     def _notes(self) -> str:
-        parts = [part for part in (self.name, self.address and f"member {self.address}") if part]
+        parts = []
+        if name := self.name:
+            parts.append(name)
+        if self.address:
+            parts.append(f"member {self.address}")
         origin = f"[{', '.join(parts)}]" if parts else ""
         return f"{origin} (hint: {self.hint})".lstrip() if self.hint else origin
 
@@ -357,22 +368,27 @@ LEADERSHIP_LOST = 10506
 #: Our members send it for a statement that they have ended (native/member/common/member.h).
 STATEMENT_ENDED = 265
 #: Our members send them for a READ that they do not answer (native/member/common/member.h).
-READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
+READ_TOO_LONG = 521
+READ_FOR_LEADER = 274
+COPY_TOO_OLD = 4101
 #: Our members send it in place of a page that does not match its checksum (SQLITE_IOERR_DATA).
 DAMAGED_PAGE = 8202
 #: Our members send it for a LOCK request that would wait for ever (native/member/server/locks.c).
 DEADLOCK = 4102
 #: Our leaders send them for a connection that is past a limit (native/member/server/peers.c).
-TOO_MANY_DATABASES, TOO_MANY_CONNECTIONS = 4109, 4110
+TOO_MANY_DATABASES = 4109
+TOO_MANY_CONNECTIONS = 4110
 #: The last answer of our member when a statement has crashed it (native/member/common/member.h).
 MEMBER_CRASHED = 258
 #: A login has failed: for good, or at a member that may not know the newest users yet.
-LOGIN_REFUSED, LOGIN_LATER = 279, 535
+LOGIN_REFUSED = 279
+LOGIN_LATER = 535
 #: A member with certificates and without a secret sends it to a client that uses no TLS.
 CERTIFICATE_NEEDED = 791
 #: A right is missing: that of a certificate (SQLITE_AUTH, as for statements that are never
 #: allowed), and that of a user.
-NOT_AUTHORISED, PERMISSION_DENIED = 23, 4119
+NOT_AUTHORISED = 23
+PERMISSION_DENIED = 4119
 
 _NAMES: dict[int, str] = {
     0: "SQLITE_OK", 1: "SQLITE_ERROR", 2: "SQLITE_INTERNAL", 3: "SQLITE_PERM", 4: "SQLITE_ABORT",
@@ -442,7 +458,8 @@ AMBIGUOUS_CODES = frozenset({4, 10, 778, LEADERSHIP_LOST})
 #: What members of other programs say to a RETURNING clause while another connection writes; nothing
 #: was applied. The error then gets the text and the code that all other statements have.
 _QUEUED_RETURNING = "nonempty statement tail"
-_LOCKED, _BUSY = "database is locked", 5
+_LOCKED = "database is locked"
+_BUSY = 5
 _NOT_OPEN = 12
 
 
@@ -486,8 +503,9 @@ def lock_lost(names: Collection[str], reason: str = "", address: str | None = No
     """Return the error for named locks whose connection has ended."""
     what = f"the lock {next(iter(names))!r}"
     what += " was" if len(names) == 1 else f" and {len(names) - 1} more were"
+    suffix = f": {reason}" if reason else ""
     return LockLost(
-        f"{what} lost with the connection{reason and ': '}{reason}",
+        f"{what} lost with the connection{suffix}",
         address=address,
         hint="leave the `with` block or call release_lock(), then acquire the lock again; another"
         " connection may have held it meanwhile",
@@ -522,5 +540,6 @@ def from_failure(code: int, message: str, address: str | None = None) -> Error:
     if code == _NOT_OPEN and message == "no database opened":
         hint = "the member has lost its leadership, or the database was removed"
         return NotLeader(message, code=code, address=address, hint=hint)
+
     kind = _CLASSES.get(code) or _CLASSES.get(code & 0xFF, OperationalError)
     return kind(message, code=code, address=address, hint=_HINTS.get(code))

@@ -39,7 +39,12 @@ class MemoryNodeStore:
     """
 
     def __init__(self, addresses: tuple[str, ...], known: Sequence[ListedMember] = ()) -> None:
-        """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
+        """Start without a known leader.
+
+        Args:
+            addresses: The configured addresses, which are always kept.
+            known: Members to try until the cluster sends its own list.
+        """
         self.given = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _voters_first(known)
         #: The addresses that the program has named: without any others, those of its file.
@@ -60,7 +65,8 @@ class MemoryNodeStore:
 
     def learn(self, session: Session) -> None:
         """Remember the leader of `session` and the members that it has listed."""
-        self._leader, self.preferred = session.address, ""
+        self._leader = session.address
+        self.preferred = ""
         self._slow -= {session.address}
         if session.members:
             self._log_cluster_change(session)
@@ -95,7 +101,7 @@ class MemoryNodeStore:
 
     @property
     def leader(self) -> str:
-        """The address of the last known leader; "" if there is none, or it has failed since."""
+        """The address of the last known leader, or "" if there is none or it has failed since."""
         return self._leader
 
     def prefer(self, address: str) -> None:
@@ -103,7 +109,8 @@ class MemoryNodeStore:
         if address != self._leader:
             self._learned_at = -math.inf
             self._slow -= {address}
-            self._leader = self.preferred = address
+            self._leader = address
+            self.preferred = address
 
     @property
     def is_fresh(self) -> bool:
@@ -113,15 +120,28 @@ class MemoryNodeStore:
     def forget(self, address: str, *, is_slow: bool = False) -> None:
         """Do not try `address` first any more; if it `is_slow`, try it last until it leads."""
         if self._leader == address:
-            self._leader = self.preferred = ""
-        self._slow = self._slow | {address} if is_slow else self._slow - {address}
+            self._leader = ""
+            self.preferred = ""
+
+        if is_slow:
+            self._slow |= {address}
+        else:
+            self._slow -= {address}
 
 
 class FileNodeStore(MemoryNodeStore):
     """A node store in a file, which go-dqlite can read, too."""
 
     def __init__(self, path: str, addresses: tuple[str, ...]) -> None:
-        """Read `path` if it exists. Raises `InterfaceError` if it is not a node store."""
+        """Read the file, if it exists.
+
+        Args:
+            path: The YAML file.
+            addresses: The configured addresses, which are always kept.
+
+        Raises:
+            InterfaceError: The file is not a node store, or there is no address at all.
+        """
         from pathlib import Path
 
         self._path = Path(path)
@@ -138,6 +158,7 @@ class FileNodeStore(MemoryNodeStore):
         super().learn(session)
         if not session.members or session.members == self._written:
             return
+
         try:
             write_members(self._path, session.members)
         except OSError as error:
@@ -151,7 +172,11 @@ def _voters_first(members: Sequence[ListedMember]) -> tuple[str, ...]:
 
 
 def read_members(path: Path) -> tuple[ListedMember, ...]:
-    """Read a node store; no members if it does not exist. Raises `InterfaceError` if damaged."""
+    """Return the members in a node store's file, or none if the file does not exist.
+
+    Raises:
+        InterfaceError: The file cannot be read, or is not a node store.
+    """
     import yaml
 
     try:
@@ -214,10 +239,16 @@ after_fork(_renew_lock)
 def shared_store(
     addresses: tuple[str, ...], path: str | None = None, uses_tls: bool = False
 ) -> MemoryNodeStore:
-    """The store that all connections of this process with these addresses share.
+    """Return the store that all connections of this process with these addresses share.
 
-    Connections with TLS have a separate store: a member that responds without TLS is not
-    necessarily reachable with it.
+    Args:
+        addresses: The configured addresses.
+        path: The file of the store, or None to keep it in memory.
+        uses_tls: Connections with TLS have a separate store, since a member that responds without
+            TLS is not necessarily reachable with it.
+
+    Raises:
+        InterfaceError: The file is not a node store, or neither it nor `addresses` has a member.
     """
     key = (addresses, path, uses_tls)
     notice_fork()
@@ -225,6 +256,8 @@ def shared_store(
         store = _shared.pop(key, None)
         if store is None:
             store = FileNodeStore(path, addresses) if path else MemoryNodeStore(addresses)
+
+        # Inserted last, so that the least recently used store is dropped first.
         _shared[key] = store
         while len(_shared) > _MAX_STORES:
             _shared.popitem(last=False)

@@ -40,7 +40,12 @@ class Secrets:
     path: str | None = None
 
     def read(self) -> tuple[str, ...]:
-        """Return the secrets; `InterfaceError` if there is none, or a short one."""
+        """Return the secrets.
+
+        Raises:
+            InterfaceError: The file cannot be read, there is no secret, or one is too short or is
+                not printable ASCII.
+        """
         return self.parse(())[0]
 
     def parse(self, in_use: Collection[str]) -> tuple[tuple[str, ...], dict[str, int]]:
@@ -48,14 +53,21 @@ class Secrets:
 
         Those that are `in_use` stay secrets.
         """
-        origin = "the secret" if self.path is None else f"the secret in {self.path}"
-        text = (self.text or "") if self.path is None else _read_file("secret_file", self.path)
+        if self.path is None:
+            origin = "the secret"
+            text = self.text or ""
+        else:
+            origin = f"the secret in {self.path}"
+            text = _read_file("secret_file", self.path)
         lines = [line.split() for line in text.splitlines()]
         has_several = sum(line not in ([], [OPEN]) for line in lines) > 1
-        secrets, ambiguous = list[str](), dict[str, int]()
+
+        secrets: list[str] = []
+        ambiguous: dict[str, int] = {}
         for number, line in enumerate(lines, 1):
             for word in line:
                 if word.startswith("#"):
+                    # A `break` below treats the rest of the line as a comment.
                     is_divider = word != text.strip() and not any(map(str.isalnum, word))
                     if len(word) < MIN_SECRET_LENGTH or (is_divider and word not in in_use):
                         break
@@ -65,6 +77,7 @@ class Secrets:
                             break
                 _check_secret(word, f"line {number} of {origin}" if has_several else origin, text)
                 secrets.append(word)
+
         if set(secrets) <= {OPEN}:
             hint = COMMENT_HINT if ambiguous else _MAKE_HINT
             raise NoPassword(f"{origin} is {'missing' if any(lines) else 'empty'}", hint=hint)
@@ -87,7 +100,11 @@ def _check_secret(word: str, origin: str, text: str) -> None:
 
 
 def secret_from_environment() -> dict[str, str]:
-    """Return `secret` or `secret_file`, if its variable is set; `InterfaceError` if it is empty."""
+    """Return the option `secret` or `secret_file`, if its environment variable is set.
+
+    Raises:
+        InterfaceError: The variable is empty.
+    """
     return from_environment("secret", "secret_file")
 
 
@@ -95,12 +112,17 @@ class Credentials:
     """The user name for logins, and the source of the password."""
 
     def __init__(self, options: Options) -> None:
-        """`InterfaceError` for a file or a secret that cannot be used."""
+        """Take the user and the source of the password from `options`.
+
+        Raises:
+            InterfaceError: A file or a secret cannot be used.
+        """
         self.user = options.user or MEMBER_USER
         #: Whether connections log in. With `dir`, they use their member's certificate instead.
         self.logs_in = options.dir is None or options.tls_cert is None
         self._may_be_open = not options.uses_tls
         self._secrets = None if options.user else Secrets(options.secret, options.secret_file)
+
         self._file = options.password_file
         source = options.password
         self._function = source if callable(source) else None
@@ -108,8 +130,9 @@ class Credentials:
         self._fresh_until = 0.0
         self._last_result: list[str] = []
         self._is_prefetched = False  # whether a password from `prefetching` waits for its login
+
         if self._function is None:
-            self.password()
+            self.password()  # so that a bad file or secret fails now
         else:
             with suppress(TypeError):  # it cannot be hashed
                 self._last_result = _last_result_of(self._function, self.user)
@@ -127,18 +150,24 @@ class Credentials:
     def due_callback(self) -> Callable[[], object] | None:
         """The program's function, if it has to be called now; pass its result to `store`."""
         if self._is_prefetched:
-            self._is_prefetched, self._fresh_until = False, time.monotonic() + _PASSWORD_TTL
+            self._fresh_until = time.monotonic() + _PASSWORD_TTL
+            self._is_prefetched = False
         return self._function if time.monotonic() >= self._fresh_until else None
 
     @contextmanager
     def prefetching(self) -> Iterator[None]:
         """Keep a password that is fetched in the block for the next login, however late that is."""
-        self._is_prefetched, before = False, self._fresh_until
+        self._is_prefetched = False
+        before = self._fresh_until
         yield
         self._is_prefetched = self._fresh_until != before
 
     def store(self, password: object) -> None:
-        """Keep what the program's function has returned; `InterfaceError` if it is invalid."""
+        """Keep the password that the program's function has returned.
+
+        Raises:
+            InterfaceError: `password` is empty, or is not a string.
+        """
         if not isinstance(password, str) or not password:
             what = "an empty string" if password == "" else type(password).__name__
             raise NoPassword(
@@ -146,11 +175,17 @@ class Credentials:
                 hint="return the password as str; only dqlite_dbapi.aio accepts a coroutine"
                 " function",
             )
-        self._password, self._fresh_until = password, time.monotonic() + _PASSWORD_TTL
+
+        self._password = password
+        self._fresh_until = time.monotonic() + _PASSWORD_TTL
         self._last_result[:] = [password]
 
     def last_good(self, error: Exception) -> str:
-        """Return the function's last password after it has raised `error`, or `InterfaceError`."""
+        """Return the function's last password, after the function has raised `error`.
+
+        Raises:
+            InterfaceError: The function has not returned a password before.
+        """
         problem = "the function in the option password has raised"
         if not self._last_result:
             raise NoPassword(f"{problem} {error!r}") from error
@@ -200,6 +235,7 @@ def _or_last_good(path: str, read: Callable[[], tuple[str, ...]]) -> tuple[str, 
         if (last := _last_good.get(path)) is None:
             raise
         return last
+
     if path not in _last_good and len(_last_good) >= _MAX_FILES:
         _last_good.clear()
     _last_good[path] = secrets

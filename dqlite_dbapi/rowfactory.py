@@ -117,7 +117,8 @@ class Row(Sequence[Any]):
 
     def __init__(self, cursor: Any, values: Values, /) -> None:
         """Make a row of `values`, with the column names in `cursor.description`."""
-        self._names = names = _names_of(cursor)
+        names = _names_of(cursor)
+        self._names = names
         self._positions = _positions(names)
         self._values = values
 
@@ -146,7 +147,11 @@ class Row(Sequence[Any]):
     @overload
     def __getitem__(self, key: slice, /) -> Values: ...
     def __getitem__(self, key: Any, /) -> Any:
-        """Return the value for an index or a name, or the values of a slice; else `IndexError`."""
+        """Return the value for an index or a name, or the values of a slice.
+
+        Raises:
+            IndexError: The row has no such column, or `key` has another type.
+        """
         if isinstance(key, str):
             position = self._positions.get(key)
             if position is None:
@@ -230,9 +235,14 @@ scalar_row: Factory[Any] = Factory(_scalars)
 
 
 def class_row(cls: Callable[..., T], /) -> Factory[T]:
-    """Return a factory that calls `cls` (a class or any function) with the columns as keywords.
+    """Make a row factory that calls `cls` with the columns as keywords.
 
-    `ProgrammingError` if a result has columns that `cls` does not accept, or lacks required ones.
+    Args:
+        cls: A class, or any function.
+
+    Returns:
+        A factory for `row_factory`. It raises `ProgrammingError` if a result has columns that `cls`
+            does not accept, lacks required ones, or has two of the same name.
     """
     known, needed, takes_any = _keywords(cls)
 
@@ -249,7 +259,17 @@ def class_row(cls: Callable[..., T], /) -> Factory[T]:
 
 
 def dataclass_row(cls: type[T], /) -> Factory[T]:
-    """Return `class_row` for a dataclass; `TypeError` for any other class."""
+    """Make a row factory for a dataclass, as `class_row` does.
+
+    Args:
+        cls: A dataclass whose fields have the names of the columns.
+
+    Returns:
+        A factory for `row_factory`.
+
+    Raises:
+        TypeError: `cls` is not a dataclass.
+    """
     if not (isinstance(cls, type) and is_dataclass(cls)):
         raise TypeError(f"{cls!r} is not a dataclass; use class_row for other classes")
     return class_row(cls)
@@ -270,8 +290,9 @@ def _keywords(cls: Callable[..., Any]) -> tuple[frozenset[str], frozenset[str], 
         parameters = signature(cls).parameters.values()
     except (TypeError, ValueError):  # some classes written in C have no signature
         return frozenset(), frozenset(), True
-    named = [p for p in parameters if p.kind in (Parameter.POSITIONAL_OR_KEYWORD,
-                                                 Parameter.KEYWORD_ONLY)]  # fmt: skip
+
+    keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+    named = [p for p in parameters if p.kind in keyword_kinds]
     return (
         frozenset(p.name for p in named),
         frozenset(p.name for p in named if p.default is Parameter.empty),

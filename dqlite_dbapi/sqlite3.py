@@ -18,7 +18,9 @@ from dqlite_dbapi.drop_in import objects
 
 #: Python's own module, also where `dqlite-py run` has put another one in front of it.
 _standard = getattr(_imported, "standard", _imported)
-Connection, Cursor, connect = objects.Connection, objects.Cursor, objects.connect
+Connection = objects.Connection
+Cursor = objects.Cursor
+connect = objects.connect
 Row = rowfactory.Row
 #: So that `import sqlite3.dump` and the like work after `install`.
 __path__ = _imported.__path__
@@ -38,7 +40,8 @@ def install() -> None:
     Call it before the program imports `sqlite3`, where `dqlite-py run` is impossible.
     """
     this = sys.modules[__name__]
-    sys.modules["sqlite3"] = sys.modules["sqlite3.dbapi2"] = this
+    sys.modules["sqlite3"] = this
+    sys.modules["sqlite3.dbapi2"] = this
 
 
 def __getattr__(name: str) -> Any:
