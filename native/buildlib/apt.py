@@ -21,22 +21,27 @@ KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 _OPTIONS = ("-qq", "-oAcquire::Retries=2", "-oAPT::Sandbox::User=root")
 #: Keeps apt from reading all package lists, which takes a second without a cache.
 _WITHOUT_LISTS = (
-    *("-oDir::State::lists=/nonexistent", "-oDir::State::status=/dev/null"),
-    *("-oDir::Cache::pkgcache=", "-oDir::Cache::srcpkgcache="),
+    "-oDir::State::lists=/nonexistent",
+    "-oDir::State::status=/dev/null",
+    "-oDir::Cache::pkgcache=",
+    "-oDir::Cache::srcpkgcache=",
 )
 
 
 def mirror() -> str:
-    """Return the URL of the distribution's mirror, not a third party's; BuildError for none."""
+    """Return the URL of the distribution's mirror, not a third party's.
+
+    Raises BuildError if this system has no apt, or no such mirror.
+    """
     if shutil.which("apt-get"):
         suites = {*SUITES, "sid"}
         with suppress(OSError):
             system = platform.freedesktop_os_release()
             suites |= {value for name, value in system.items() if name.endswith("_CODENAME")}
+
         query = ("--no-release-info", "--format=$(RELEASE) $(REPO_URI)", "Component: main")
-        listed = map(
-            str.split, run("apt-get", "indextargets", *_WITHOUT_LISTS, *query).splitlines()
-        )
+        output = run("apt-get", "indextargets", *_WITHOUT_LISTS, *query)
+        listed = map(str.split, output.splitlines())
         mirrors = [address for suite, address in listed if suite in suites]
         if mirrors:  # vendors use the names of Debian's suites too
             return min(mirrors, key=lambda address: not address.endswith(("/debian/", "/ubuntu/")))
@@ -44,7 +49,7 @@ def mirror() -> str:
 
 
 def download(path: str, target: Path) -> None:
-    """Download a file of the mirror's pool, unchecked; BuildError if that fails."""
+    """Download a file of the mirror's pool, unchecked. Raises BuildError if that fails."""
     address = f"{mirror()}pool/main/{path}"
     _apt("/usr/lib/apt/apt-helper", "download-file", address, target.absolute())
 
@@ -55,7 +60,8 @@ def signed_sources(package: str) -> Iterator[Path]:
 
     Raises BuildError if no suite has the source package.
     """
-    address, problems = mirror(), []
+    address = mirror()
+    problems = []
     for suite in SUITES:
         log(f"looking for {package} in Debian {suite}")
         with tempfile.TemporaryDirectory() as folder:
@@ -73,10 +79,15 @@ def _download_signed(package: str, suite: str, folder: Path) -> Path:
     (folder / "lists/partial").mkdir(parents=True)
     (folder / "sources.list").write_text(f"deb-src [signed-by={KEYRING}] {suite} main\n")
     options = (
-        *(f"-oDir::Etc::sourcelist={folder}/sources.list", "-oDir::Etc::sourceparts=/dev/null"),
-        *(f"-oDir::State::lists={folder}/lists", "-oDir::State::status=/dev/null"),
-        *(f"-oDir::Cache={folder}", "-oDebug::NoLocking=1", "-oAPT::Update::Error-Mode=any"),
+        f"-oDir::Etc::sourcelist={folder}/sources.list",
+        "-oDir::Etc::sourceparts=/dev/null",
+        f"-oDir::State::lists={folder}/lists",
+        "-oDir::State::status=/dev/null",
+        f"-oDir::Cache={folder}",
+        "-oDebug::NoLocking=1",
+        "-oAPT::Update::Error-Mode=any",
     )
+
     _apt("apt-get", *options, "update")
     _apt(
         "apt-get",
@@ -88,6 +99,7 @@ def _download_signed(package: str, suite: str, folder: Path) -> Path:
         package,
         cwd=folder,
     )
+
     for archive in folder.glob("*.orig.tar.*z*"):
         if not archive.name.endswith(".asc"):
             return archive
@@ -99,4 +111,5 @@ def _apt(program: str, *arguments: str | Path, cwd: Path | None = None) -> None:
         run(program, *_OPTIONS, *arguments, cwd=cwd)
     except BuildError as error:
         first = re.search(r"^E: (.*)", str(error), re.M)
-        raise BuildError(" ".join((first[1] if first else str(error)).split())) from None
+        reason = first[1] if first else str(error)
+        raise BuildError(" ".join(reason.split())) from None

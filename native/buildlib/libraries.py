@@ -67,7 +67,7 @@ class Engine(NamedTuple):
 
     @property
     def untested(self) -> str:
-        """Describes the unpinned sources, which need the smoke test; empty if there are none."""
+        """A description of the unpinned sources, which need the smoke test, or "" without any."""
         if self.own_dqlite:
             return ""
         return ", ".join(each.difference for each in self.sources if not each.is_pinned)
@@ -88,7 +88,7 @@ class _Job(NamedTuple):
 
 
 def find_engine() -> Engine:
-    """Return the libraries to link; BuildError says what to do if one is missing."""
+    """Return the libraries to link. Raises BuildError, with a remedy, if one is missing."""
     if value := os.environ.get("DQLITE_ENGINE"):
         if requires_pinned():
             raise BuildError(
@@ -97,6 +97,7 @@ def find_engine() -> Engine:
         if not any(Path(value).glob("usr/lib/*/*.a")):
             raise BuildError(f"DQLITE_ENGINE={value} has no static libraries in usr/lib/*/")
         return Engine([find_source(DQLITE)], Path(value))
+
     with ThreadPoolExecutor(len(PINS)) as pool:
         return Engine(list(pool.map(find_source, PINS)))
 
@@ -135,6 +136,7 @@ def _prebuilt_arguments(engine: Engine) -> list[str]:
     if not engine.prebuilt:
         return []
     archives = [str(each) for each in engine.archives if each.stem != "libdqlite"]
+
     # GNU's linker of Debian 12 breaks Debian's SQLite by relaxing code; others lack the flag.
     command = [*compiler(), "-Wl,--version"]
     linker = subprocess.run(command, capture_output=True, text=True, check=False).stdout
@@ -150,14 +152,21 @@ def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
     # Sanitizers are for our code and the libdqlite that it changes.
     cflags = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
     flags = [
-        *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(cflags)),
-        *(*source.pin.flags.split(), *(f"-I{each}" for each in includes)),
+        *FLAGS,
+        *MACHINE_FLAGS.get(target_machine(), []),
+        *shlex.split(cflags),
+        *source.pin.flags.split(),
+        *(f"-I{each}" for each in includes),
         f"-ffile-prefix-map={source.folder}/=",
         "-fno-lto",  # `--wrap` acts only between objects
     ]
-    headers = ["stdio.h", *(["backtrace.h", "lz4.h", "sqlite3.h", "uv.h"] if is_dqlite else [])]
+
+    headers = ["stdio.h"]
+    if is_dqlite:
+        headers += ["backtrace.h", "lz4.h", "sqlite3.h", "uv.h"]
     cache = Path(os.environ.get("DQLITE_BUILD_CACHE") or ENGINES / "objects")
     folder = cache / f"{source.pin.name}-{_cache_key(flags, headers)}"
+
     command = [*compiler(), *flags]
     names = sorted(
         path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
@@ -189,14 +198,18 @@ def _compile_all(jobs: list[_Job]) -> None:
     jobs = [job for job in jobs if not job.target.exists()]
     if not jobs:
         return
+
     jobs = sorted(jobs, key=lambda job: -job.source.stat().st_size)
     sizes = [job.source.stat().st_size for job in jobs]
     names = ", ".join(sorted({job.library for job in jobs}))
     log(f"compiling {len(jobs)} files of {names}, {cpu_count()} at a time; this is done once")
-    done = shown = 0
+
+    done = 0
+    shown = 0
     for size, _ in zip(sizes, compiler_pool().map(_compile, jobs), strict=True):
         done += size
-        if (fifths := 5 * done // max(sum(sizes), 1)) > shown:
+        fifths = 5 * done // max(sum(sizes), 1)
+        if fifths > shown:
             shown = fifths
             log(f"compiling {names}: {20 * fifths} %")
 

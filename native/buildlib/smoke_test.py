@@ -31,15 +31,20 @@ def check_loads(module: Path) -> None:
 
 
 def run_smoke_test(module: Path, untested: str) -> None:
-    """Run a cluster with the C extension `module` through failovers; BuildError if it fails."""
+    """Run a cluster with the C extension `module` through failovers.
+
+    Raises BuildError if the cluster fails, or cannot run on this machine's processor.
+    """
     if is_cross_build():
         raise untested_error(untested, "this machine cannot run the trial for another processor")
+
     log(f"trial of {untested}")
     with tempfile.TemporaryDirectory() as folder:
         for package in PACKAGES:
             target = Path(folder, Path(package).name)
             shutil.copytree(package, target, ignore=shutil.ignore_patterns("*.so", "__pycache__"))
         shutil.copy(module, Path(folder, "dqlite_node"))
+
         python_path = os.pathsep.join([folder, *sys.path])  # pip adds cffi to sys.path
         process = subprocess.run(
             [sys.executable, TRIAL / "members.py"],
@@ -49,6 +54,7 @@ def run_smoke_test(module: Path, untested: str) -> None:
             text=True,
             check=False,
         )
+
     print(process.stdout, end="", file=sys.stderr)
     if process.returncode:
         reason = process.stdout.strip().rpartition("\n")[2] or f"exit status {process.returncode}"

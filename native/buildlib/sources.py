@@ -56,20 +56,24 @@ class Source(NamedTuple):
 
 
 def find_source(pin: Pin) -> Source:
-    """Return a library's source; BuildError names each origin that was tried."""
+    """Return a library's source. Raises BuildError, which lists the origins tried, without one."""
     if pin is DQLITE and (value := os.environ.get("DQLITE_SOURCE")):
         return _local_source(pin, Path(value), f"DQLITE_SOURCE={value}")
     if (vendored := VENDORED / pin.name).exists():
         return _local_source(pin, vendored, str(vendored))
     if (folder := _folder(pin, pin.digest)).exists():
         return Source(pin, folder, pin.version, is_pinned=True)
+
     # Reuse a saved fallback version, so that a clone keeps building the same code.
     fallback = ENGINES / "substitutes" / f"{pin.name}-{pin.digest[:16]}"
     has_fallback = fallback.exists() and not requires_pinned()
-    origins = [*local_origins(pin), *([] if has_fallback else remote_origins(pin))]
+    origins = list(local_origins(pin))
+    if not has_fallback:
+        origins += remote_origins(pin)
     release, problems = first_release(pin, origins)
     if release:
         return _unpack(pin, release)
+
     if not has_fallback:
         _save_fallback(pin, fallback, problems)
     return _local_source(pin, fallback, str(fallback))
@@ -109,7 +113,7 @@ def remote_origins(pin: Pin) -> Iterator[Origin]:
 
 
 def debian_release(pin: Pin) -> Release:
-    """Return the version that Debian has now; BuildError if there is none that may be used."""
+    """Return the version that Debian has now. Raises BuildError if none may be used."""
     if "apt" not in _allowed_origins():
         raise BuildError("DQLITE_PLACES rules out apt")
     with apt.signed_sources(pin.debian.split("/")[1]) as archive:
@@ -125,7 +129,8 @@ def _allowed_origins() -> list[str]:
 
 def local_origins(pin: Pin) -> Iterator[Origin]:
     """Yield the entries of the folder `DQLITE_SOURCES` whose names match the library."""
-    if not (value := os.environ.get("DQLITE_SOURCES")):
+    value = os.environ.get("DQLITE_SOURCES")
+    if not value:
         return
     if not Path(value).is_dir():
         raise BuildError(f"DQLITE_SOURCES={value} is not a folder")
@@ -159,7 +164,7 @@ def _verify(pin: Pin, release: Release) -> Release:
 
 
 def _save_fallback(pin: Pin, folder: Path, problems: list[str]) -> None:
-    """Save Debian's current version in `folder`; BuildError lists all attempts if that fails."""
+    """Save Debian's current version in `folder`, or raise a BuildError that lists all attempts."""
     try:
         if requires_pinned():
             raise BuildError("DQLITE_PINNED=1 allows none, as in wheels for a release")
@@ -173,6 +178,7 @@ def _save_fallback(pin: Pin, folder: Path, problems: list[str]) -> None:
             f"Download {pin.urls[0].format(pin.version)} into a folder, and name the folder with"
             f" DQLITE_SOURCES ({HELP})"
         ) from None
+
     with _atomic_folder(folder) as staging:
         release.write(staging)
 

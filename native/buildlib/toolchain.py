@@ -46,7 +46,7 @@ def log(text: str) -> None:
 
 
 def run(*command: str | Path, **options: Any) -> str:
-    """Return a program's output; BuildError with its messages if it fails."""
+    """Return a program's output. Raises BuildError, with its messages, if it fails."""
     try:
         result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     except OSError as error:
@@ -65,14 +65,17 @@ def compiler() -> list[str]:
 
 
 def preprocess(headers: list[str], *flags: str) -> str:
-    """Return the preprocessor's output for these headers; BuildError if one is missing."""
+    """Return the preprocessor's output for these headers. Raises BuildError if one is missing."""
     program = "".join(f"#include <{header}>\n" for header in headers)
     return run(*compiler(), *flags, "-E", "-x", "c", "-", input=program)
 
 
 def check_tools() -> None:
     """Raise BuildError, with install commands, if the compiler or headers are missing."""
-    headers = ["stdio.h", *(["linux/aio_abi.h"] if sys.platform == "linux" else [])]
+    headers = ["stdio.h"]
+    if sys.platform == "linux":
+        headers.append("linux/aio_abi.h")
+
     try:
         preprocess(headers)
         # Some systems' Pythons have their headers in only one of these folders.

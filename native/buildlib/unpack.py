@@ -46,16 +46,20 @@ def read(pin: Pin, path: Path) -> Release:
         data = dict(_read_folder(path, wanted) if path.is_dir() else _read_archive(path, wanted))
     except Exception as error:  # each decompressor has its own exceptions
         reason = str(error).partition("\n")[0].rstrip(":")
-        reason += "" if find_spec("_lzma") else "; this Python lacks lzma, for .xz"
+        if not find_spec("_lzma"):
+            reason += "; this Python lacks lzma, for .xz"
         raise BuildError(f"not a folder or a whole tar archive ({reason})") from None
+
     version_files = [name for name in data if name.endswith(f"/{pin.version_file}")]
     if not version_files:
         raise BuildError(f"not the source of {pin.name}: it has no {pin.version_file}")
+
     version_file = min(version_files, key=len)
     text = data[version_file].decode(errors="replace")
     version = ".".join(re.findall(_NUMBER, text) or re.findall(r"\d+", text)[:3])
     if _parse_version(version) < _parse_version(pin.oldest):
         raise BuildError(f"{pin.name} {version} is too old: members need {pin.oldest} or later")
+
     root = version_file.removesuffix(pin.version_file)
     files = {name[len(root) :]: content for name, content in data.items() if name.startswith(root)}
     return Release(version, {name: files[name] for name in files if re.fullmatch(pin.used, name)})
@@ -76,5 +80,7 @@ def _read_archive(path: Path, wanted: re.Pattern[str]) -> Iterator[tuple[str, by
     with tarfile.open(path) as archive:
         for member in archive:
             name = f"/{member.name}"
-            if wanted.search(name) and member.isfile() and (content := archive.extractfile(member)):
+            if not (wanted.search(name) and member.isfile()):
+                continue
+            if content := archive.extractfile(member):
                 yield name, content.read()

@@ -34,7 +34,7 @@ TIMEOUT = 30.0  #: seconds
 
 
 def until(is_done: Callable[[], bool], what: str) -> None:
-    """Wait for a condition; AssertionError after `TIMEOUT`."""
+    """Wait for a condition. Raises AssertionError after `TIMEOUT`."""
     deadline = time.monotonic() + TIMEOUT
     while not is_done():
         assert time.monotonic() < deadline, f"not in {TIMEOUT:.0f} s: {what}"
@@ -51,10 +51,11 @@ class Trial:
         self._is_over = threading.Event()
 
     def run(self) -> int:
-        """Return the number of acknowledged rows; AssertionError if the cluster does wrong."""
+        """Return the number of acknowledged rows. Raises AssertionError if a check fails."""
         with closing(dqlite_dbapi.connect(self._cluster.addresses, "trial")) as connection:
             connection.execute("CREATE TABLE t (v CHECK (v REGEXP '^[0-9]+ [0-9]+$'), pad)")
             connection.commit()
+
         with ThreadPoolExecutor(WRITERS) as pool:
             writers = [pool.submit(self._write, number) for number in range(WRITERS)]
             try:
@@ -63,6 +64,7 @@ class Trial:
                 self._is_over.set()
         for writer in writers:
             writer.result()
+
         self._cluster.heal(TIMEOUT)
         until(self._is_same_everywhere, "all copies have the same rows")
         return len(self._rows)
@@ -72,7 +74,8 @@ class Trial:
             number = 0
             while not self._is_over.is_set():
                 number += 1
-                pad = bytes(LARGE if (writer, number % 10) == (0, 1) else 0)
+                is_large = writer == 0 and number % 10 == 1
+                pad = bytes(LARGE if is_large else 0)
                 with suppress(dqlite_dbapi.OperationalError):  # it may have been applied
                     c.execute("INSERT INTO t VALUES (?, ?)", [f"{writer} {number}", pad])
                     self._rows.add(f"{writer} {number}")
@@ -84,6 +87,7 @@ class Trial:
             self._cluster.pause(leader)
             time.sleep(STALL)
             self._cluster.resume(leader)
+
         self._wait_for_rows()
         self._cluster.kill(self._cluster.leader_index())
         self._wait_for_rows()
@@ -114,6 +118,7 @@ def main(launcher: list[str]) -> None:
     os.environ["DQLITE_PART_PAGES"] = "4"  # from 64 kB on
     for name in ("DQLITE_SECRET", "DQLITE_SECRET_FILE"):  # an isolated build has no cryptography
         os.environ.pop(name, None)
+
     with dqlite_node.LocalCluster(3, launcher=launcher, cache_size=CACHE, **slow) as cluster:
         rows = Trial(cluster).run()
     print(f"3 members, leader stalled and killed, {rows} rows there")
