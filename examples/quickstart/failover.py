@@ -47,6 +47,7 @@ def verify_rows(engine: Engine, writer: Writer) -> int:
     """
     with engine.connect() as connection:
         stored = connection.scalars(select(Beat.number)).all()
+
     missing = writer.acknowledged.keys() - set(stored)
     doubled = len(stored) - len(set(stored))
     if missing or doubled:
@@ -63,7 +64,9 @@ def bring_back(cluster: LocalCluster, victim: int) -> dict[str, str]:
     address = cluster.addresses[victim]
     deadline = time.monotonic() + SECONDS_TO_RECOVER
     while time.monotonic() < deadline:
-        if is_alive(address) and (now := roles(cluster.addresses)).get(address) == "voter":
-            return now
+        if is_alive(address):
+            current = roles(cluster.addresses)
+            if current.get(address) == "voter":
+                return current
         time.sleep(0.1)
     raise QuickstartError(f"member {address} did not come back as a voter")

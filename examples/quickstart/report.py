@@ -34,6 +34,7 @@ class Report:
         table.add_column("step")
         table.add_column("result", overflow="fold")
         table.add_column("seconds", justify="right")
+
         for title, result, seconds in self._steps:
             table.add_row(title, result, f"{seconds:.1f}")
         total = sum(seconds for _, _, seconds in self._steps)

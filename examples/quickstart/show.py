@@ -48,6 +48,7 @@ def run(console: Console, *, keep: bool) -> None:
             cluster.start()
             leader = cluster.wait_leader(SECONDS_TO_RECOVER)
             result(f"{', '.join(cluster.addresses)}\nleader {leader}")
+
         url = cluster_url(cluster.addresses)
         engine = create_engine(url)
         try:
@@ -55,6 +56,7 @@ def run(console: Console, *, keep: bool) -> None:
             lose_the_leader(report, engine, cluster)
         finally:
             engine.dispose()
+
         report.print_table()
         if keep:
             _wait_for_ctrl_c(console, cluster.addresses, url)
@@ -72,9 +74,11 @@ def use_tables(report: Report, engine: Engine, countries: list[Country]) -> None
     with report.step("Alembic migrates") as result:
         for revision in migrate(engine.url.render_as_string()):
             result(revision)
+
     with report.step("the ORM loads the IANA zone table") as result:
         stored, zones = load(engine, countries)
         result(f"{zones} zones in {stored} countries")
+
     with report.step("queries join and aggregate") as result:
         for name, count in countries_with_most_zones(engine, 3):
             result(f"{name}: {count} zones")
@@ -88,17 +92,19 @@ def lose_the_leader(report: Report, engine: Engine, cluster: LocalCluster) -> No
         result(f"killed {cluster.addresses[victim]}")
         result(f"writes paused for {writer.longest_pause():.2f} s")
         result(f"tries that failed: {writer.failures}, with unknown outcome: {writer.unknown}")
+
     with report.step("every acknowledged row is there once") as result:
         stored = verify_rows(engine, writer)
         result(f"{len(writer.acknowledged)} acknowledged, {stored} found")
         result(f"new leader {cluster.wait_leader(SECONDS_TO_RECOVER)}")
+
     with report.step("the dead member comes back") as result:
         for address, role in bring_back(cluster, victim).items():
             result(f"{address} {role}")
 
 
 def _ports_to_keep() -> list[int] | None:
-    """The documented ports when all are free, else None: any ports will do."""
+    """Return the documented ports if all are free, or else None, for any ports."""
     for port in KEPT_PORTS:
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -52,8 +52,12 @@ class Writer:
             raise self._error
 
     def wait_for_rows(self, rows: int, timeout: float) -> bool:
-        """Wait until `rows` more rows are acknowledged; False when `timeout` seconds passed."""
-        goal, deadline = len(self.acknowledged) + rows, time.monotonic() + timeout
+        """Wait until `rows` more rows are acknowledged.
+
+        Returns False after `timeout` seconds, or if the writer has failed.
+        """
+        goal = len(self.acknowledged) + rows
+        deadline = time.monotonic() + timeout
         while len(self.acknowledged) < goal and time.monotonic() < deadline:
             if not self._thread.is_alive():
                 return False
@@ -97,5 +101,6 @@ class Writer:
         if not isinstance(cause, DriverError) or not (cause.is_retryable or cause.is_ambiguous):
             raise error
         self.failures += 1
-        self.unknown += cause.is_ambiguous
+        if cause.is_ambiguous:
+            self.unknown += 1
         time.sleep(PAUSE)

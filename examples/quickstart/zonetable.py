@@ -31,8 +31,11 @@ def read_zone_table(folder: Path | None = None) -> list[Country]:
 
 
 def _find_folder() -> Path:
-    package = None if (ZONEINFO / "zone.tab").exists() else find_spec("tzdata")
-    return Path(package.origin).with_name("zoneinfo") if package and package.origin else ZONEINFO
+    if not (ZONEINFO / "zone.tab").exists():
+        package = find_spec("tzdata")
+        if package and package.origin:
+            return Path(package.origin).with_name("zoneinfo")
+    return ZONEINFO
 
 
 def _rows(path: Path) -> Iterator[list[str]]:
@@ -51,6 +54,7 @@ def _degrees(iso6709: str) -> tuple[float, float]:
 
 def _angle(text: str, width: int) -> float:
     digits = text[1:]
-    minutes, seconds = digits[width : width + 2], digits[width + 2 :] or "0"
+    minutes = digits[width : width + 2]
+    seconds = digits[width + 2 :] or "0"
     angle = int(digits[:width]) + int(minutes) / 60 + int(seconds) / 3600
     return -angle if text.startswith("-") else angle
