@@ -50,7 +50,10 @@ class ChangeWait:
             raise ProgrammingError(
                 f"after is {reprlib.repr(after)}; it must be 0, or what wait_for_change() returned"
             )
-        self._executor, self._tables, self._after = executor, tables, after
+
+        self._executor = executor
+        self._tables = tables
+        self._after = after
         self._deadline = time.monotonic() + seconds_to_wait(True, timeout)
 
     def run(self) -> Flow[int]:
@@ -63,6 +66,7 @@ class ChangeWait:
                 "cannot wait for a change in an open transaction, which would never see it",
                 hint="call commit() or rollback() first",
             )
+
         executor.is_cancelled = False
         while True:
             # Other tasks that the last commit has woken go first. A pause also precedes the first
@@ -74,6 +78,7 @@ class ChangeWait:
                 raise Interrupted(reason, code=STATEMENT_ENDED, address=executor.session.address)
             if executor.needs_slow_path:
                 yield from executor.limit_transaction()
+
             try:
                 latest = yield from self._fetch_version()
             except Error as error:
@@ -81,6 +86,7 @@ class ChangeWait:
                     raise
                 executor.session.drop()  # as the member is about to do
                 latest = yield from self._fetch_version()
+
             now = time.monotonic()
             executor.seen_changes.note(latest, executor.session.leader, now)
             if latest.version != self._after or now >= self._deadline:
@@ -98,10 +104,14 @@ class ChangeWait:
         return self._tables if all(is_tracked[name] for name in self._tables) else ()
 
     def _check_tables(self) -> Flow[dict[str, bool]]:
-        """Return for each table whether the leader tracks its changes; raise for a wrong name."""
+        """Return for each table whether the leader tracks its changes.
+
+        Raises `ProgrammingError` for a view or an unknown name.
+        """
         executor = self._executor
         rows = yield from executor.query_all(_TABLES)
         types = {fold(name): kind for name, kind, *_ in rows}
+
         existed = executor.seen_changes.existed
         for name in self._tables:
             if types.get(fold(name)) == "view":
@@ -116,13 +126,15 @@ class ChangeWait:
                     hint=f"the database in use is {executor.options.database!r}; temporary and"
                     " attached tables do not count",
                 )
+
         existed.update(self._tables)
         kinds = TableKinds.of((name, sql) for name, _, sql, *_ in rows)
         return {name: _is_tracked(fold(name), kinds) for name in self._tables}
 
     def _fetch_version(self) -> Flow[TableVersion]:
         """Fetch the version once. This is a read, so the executor retries it at a new leader."""
-        executor, versions = self._executor, []
+        executor = self._executor
+        versions = []
         tables = yield from self._watched_tables()
         first_session = executor.session
 
@@ -143,11 +155,13 @@ class ChangeWait:
 
     def _poll(self) -> Flow[TableVersion]:
         """Compute a version for the whole database, at a leader that does not support WAIT."""
-        executor, session = self._executor, self._executor.session
+        executor = self._executor
+        session = self._executor.session
         counters: Any = (yield from session.query(_COUNTERS.request)).rows[0]
         state = (os.getpid(), id(session), session.opened, *counters)
         if executor.last_poll == (state, self._after):
             return TableVersion(0, self._after, counters[0])
+
         index: Any = 0
         identity = state
         if session.description:  # our older releases report an index that all connections share

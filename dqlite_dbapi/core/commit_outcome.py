@@ -100,6 +100,7 @@ class OutcomeTracker(LeaderSession):
         """Record that a call begun at `started` is sending `statement`, which is not a read."""
         transaction = self.transaction
         transaction.sending(statement)
+        # One statement, so that Ctrl-C cannot split it.
         self._sent, self._progress, self._started = statement, None, started
         if statement.kind is _WRITE:
             self.written_in = self.session
@@ -121,12 +122,14 @@ class OutcomeTracker(LeaderSession):
         self.transaction.is_committing = True  # an adapter may have run a statement meanwhile
         if not (session.enrolment and self._wants_receipts):
             return (yield from exchange(session, message))
+
         try:
             return (yield from exchange(session, session.numbered(message)))
         except Error as error:
             if not (is_unanswered(error) or error.code in AMBIGUOUS_CODES):
                 raise
             leader, answer = yield from self._recover_answer(session, error)
+
         result = receipts.read_answer(exchange, message, answer, leader.address)
         if not self._has_session_state:  # else the next statement reports that loss
             self._use(leader)
@@ -148,14 +151,15 @@ class OutcomeTracker(LeaderSession):
     def check_progress(self, is_overdue: bool) -> Flow[float] | None:
         """Return a flow, to run on another socket, that gives the seconds to keep waiting.
 
-        None if there is nothing to check. The I/O layer calls this once a second, and also when the
-        response `is_overdue`.
+        Returns None if there is nothing to check. The I/O layer calls this once a second, and also
+        when the response `is_overdue`.
         """
         if self._sent is None or not self.session.runs_statement:
             return None
         deadline = self.attempts(math.inf).deadline
         if not (self._is_long or self.transaction.is_committing) or deadline <= time.monotonic():
             return None
+
         progress = self._progress or RequestProgress(self.session, counts_running=self._is_long)
         self._progress = progress
         listener = self.on_progress if self.supervisor is None else self.supervisor.on_progress
@@ -172,7 +176,7 @@ class OutcomeTracker(LeaderSession):
         return not (is_open or stays_unknown or self._has_session_state)
 
     def interrupted(self, *, anywhere: bool) -> bool:
-        """Clean up after an exception. True if the caller must close the socket."""
+        """Clean up after an exception. Returns True if the caller must close the socket."""
         self._sent = None
         if self.transaction.is_committing and not self.session.is_connected:  # in the search
             self.transaction.lost()
@@ -194,6 +198,7 @@ class OutcomeTracker(LeaderSession):
             if not self._has_session_state:  # else `connect` reports that loss
                 self._use(leader)
                 return
+
         yield from self.connect(deadline)
 
     def check_lost_transaction(self) -> Flow[None]:
@@ -201,19 +206,26 @@ class OutcomeTracker(LeaderSession):
         transaction = self.transaction
         if self.locks:  # the check is postponed until the program has released them
             return
+
         is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
         if is_due and (yield from self._was_terminated()):
             transaction.is_terminated = True
             raise self._reported_loss(terminated(self.session.address))
 
     def _was_terminated(self) -> Flow[bool]:
-        """Ask whether an operator has ended the broken session; False if no leader can tell."""
-        lost, now = self.session, time.monotonic()
+        """Ask whether an operator has ended the broken session.
+
+        Returns False if no leader can tell.
+        """
+        lost = self.session
+        now = time.monotonic()
         if self.locks or not lost.enrolment:  # `LockLost` is urgent, and never retryable
             return False
+
         deadline = min(now + min(self._timeout, MAX_SEARCH_TIME), self.hard_deadline)
         if self.transaction.deadline is not None:
             deadline = min(deadline, max(self.transaction.deadline, now + FIRST_TIMEOUT))
+
         try:
             leader = yield from self._open_session(min(deadline, now + _REASON_TIMEOUT))
             # No request has had this number, so the answer is about the session alone.
@@ -242,6 +254,7 @@ class OutcomeTracker(LeaderSession):
         except Error as failure:  # re-raising it would mean "not applied"
             reason = f"{error.message}, and asking for the outcome failed: {failure.message}"
             raise commit_unknown(reason, error) from failure
+
         if answer:
             return leader, answer
         if status in (Status.NOT_APPLIED, Status.TERMINATED):
@@ -254,6 +267,7 @@ class OutcomeTracker(LeaderSession):
                 address=lost.address,
                 hint="do not repeat the write; read the rows with a SELECT",
             ) from error
+
         why = (
             "has no record of that time"
             if leader.has_receipts
@@ -274,10 +288,13 @@ class OutcomeTracker(LeaderSession):
 
     def _search_deadline(self) -> float:
         """Return the monotonic time at which the search for an outcome ends."""
-        now, progress, supervisor = time.monotonic(), self._progress, self.supervisor
+        now = time.monotonic()
+        progress = self._progress
+        supervisor = self.supervisor
         has_own_limit = supervisor is not None and supervisor.statement_timeout is not None
         if self._is_long or has_own_limit or (progress is not None and progress.has_advanced):
             self._started = now  # the time for which it has run does not count
+
         deadline = self.attempts(self._started).deadline
         if self.transaction.outcome_deadline is not None:
             deadline = min(deadline, self.transaction.outcome_deadline())
@@ -295,6 +312,7 @@ class OutcomeTracker(LeaderSession):
         while time.monotonic() < deadline:
             if self.is_cancelled:
                 raise Interrupted(_CANCELLED, address=lost.address)
+
             try:
                 leader = leader or (yield from self._open_session(deadline))
                 yield Limit(max(deadline - time.monotonic(), 0.001))
@@ -306,5 +324,6 @@ class OutcomeTracker(LeaderSession):
                 if not error.is_retryable or time.monotonic() >= deadline:
                     raise
                 leader = None
+
             yield Sleep(max(min(next(pauses), deadline - time.monotonic()), 0))
         raise timed_out("no leader could tell within the time limit", lost.address)

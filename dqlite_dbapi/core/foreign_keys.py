@@ -26,11 +26,13 @@ def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[N
     """Apply a `PRAGMA foreign_keys` that SQLite has just ignored, as it does in a transaction.
 
     That PRAGMA has made a concurrent transaction keep the lock, so no replay gets the new value.
-    `NotSupportedError` if the value changes, and the member cannot do that.
+    Raises `NotSupportedError` if the value changes, and the member cannot apply that.
     """
-    pragma, session = statement.pragma, leader.session
+    pragma = statement.pragma
+    session = leader.session
     if pragma is None or pragma.name != "foreign_keys":
         return
+
     if session.switches_foreign_keys:
         yield from session.call(program_pragma(f"foreign_keys {pragma.is_on:d}").request)
     elif (yield from session.query(_READ_SETTING.request)).rows != [(pragma.is_on,)]:
@@ -40,6 +42,8 @@ def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[N
             address=session.address,
             hint=EARLY_BEGIN_HINT,
         )
+
+    # One statement, so that Ctrl-C cannot split it.
     leader.pragmas[pragma.name], leader.are_keys_on = statement.request, pragma.is_on
 
 
@@ -57,6 +61,7 @@ def warn_of_stored_keys(leader: LeaderSession, statement: Statement) -> Flow[Non
     pragma = statement.pragma
     if not leader.must_check_keys or (pragma and pragma.name != "defer_foreign_keys"):
         return
+
     if _needs_warning(leader):
         chunk = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
         if chunk.rows == [(1,)]:
@@ -68,9 +73,8 @@ def warn_of_new_keys(leader: LeaderSession, texts: Iterable[str]) -> None:
     """Warn a program written for SQLite if one of these statements defines a foreign key."""
     if _needs_warning(leader):
         likely = (text for text in texts if "REFERENCES" in text.upper())
-        if any(
-            token.text.upper() == "REFERENCES" for text in likely for token in single_tokens(text)
-        ):
+        tokens = (token for text in likely for token in single_tokens(text))
+        if any(token.text.upper() == "REFERENCES" for token in tokens):
             _warn(leader)
 
 

@@ -29,6 +29,7 @@ def require_last_write(
             return
     elif leader.written_in is leader.session:
         return
+
     raise ConnectionLost(
         "the connection was lost since the last write, so its rowid and its number of"
         " changes are not known any more",

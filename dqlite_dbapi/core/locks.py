@@ -70,27 +70,31 @@ def seconds_to_wait(blocking: bool, timeout: float | None) -> float:
 
 
 def acquire(executor: Executor, name: str, deadline: float) -> Flow[bool]:
-    """Acquire a lock; False if another connection still holds it at `deadline` (monotonic).
+    """Acquire a lock. Returns False if another connection still holds it at `deadline` (monotonic).
 
     If the leader changes, the wait goes on at the new one, unless the old session had locks or a
     transaction.
     """
     if executor.is_returned:
         raise executor.returned_error(f"cannot acquire the lock {name!r}")
+
     executor.is_cancelled = False
     if executor.stream.is_open:
         yield from executor.stream.drain()
+
     attempts: StatementRetries | None = None  # since the last answer
     while True:
         yield from executor.check_lost_transaction()
         executor.require_transaction_usable()
         started = time.monotonic() if attempts is None else attempts.started
         yield from _connect(executor, started + executor.timeout)
+
         remaining = max(deadline - time.monotonic(), 0)
         seconds = min(remaining, MAX_REQUEST_WAIT, executor.timeout / 2)
         is_last = seconds == remaining
         operation = LockOperation.ACQUIRE if is_last else LockOperation.ACQUIRE_OR_QUEUE
         had_transaction = executor.transaction.is_open
+
         try:
             if (yield from _request(executor, operation, name, seconds)):
                 executor.locks[name] = executor.locks.get(name, 0) + 1
@@ -99,6 +103,7 @@ def acquire(executor: Executor, name: str, deadline: float) -> Flow[bool]:
             attempts = attempts or executor.attempts(started)
             yield from _recover(executor, name, error, None if had_transaction else attempts)
             continue
+
         if is_last:
             return False
         if executor.is_cancelled:  # between two requests, so the member had nothing to cancel
@@ -113,11 +118,13 @@ def release(executor: Executor, name: str) -> Flow[None]:
     count = executor.locks.get(name)
     if count is None:
         raise ProgrammingError(f"this connection does not hold the lock {name!r}")
+
     # Before anything that can be interrupted: the socket is closed then, which releases it too.
     if count == 1:
         del executor.locks[name]
     else:
         executor.locks[name] = count - 1
+
     try:
         if count == 1 and executor.stream.is_open:
             yield from executor.stream.drain()
@@ -163,7 +170,7 @@ def keep_orphaned(executor: Executor, runner: object) -> None:
 
 
 def _connect(executor: Executor, deadline: float) -> Flow[None]:
-    """Ensure a session with a leader that supports named locks; else `NotSupportedError`."""
+    """Ensure a session with the leader. Raises `NotSupportedError` if it lacks named locks."""
     if not executor.session.is_connected:
         yield from executor.connect(deadline)
     elif not executor.session.has_locks:  # a newer leader may support them
@@ -180,8 +187,10 @@ def _request(executor: Executor, operation: int, name: str, seconds: float = 0) 
     """Send one LOCK request, which may wait for `seconds` in the member."""
     import platform  # on Python 3.10, it loads subprocess
 
-    client = f"{platform.node().encode('ascii', 'replace').decode()[:200]}:{os.getpid()}"
+    host = platform.node().encode("ascii", "replace").decode()[:200]
+    client = f"{host}:{os.getpid()}"
     message = encode(Request.LOCK, operation, math.ceil(seconds * 1000), name, client)
+
     try:
         if executor.needs_slow_path:
             yield from executor.limit_transaction()
@@ -211,9 +220,11 @@ def _recover(
         ) from None
     if executor.locks and isinstance(error, ConnectionLost):
         raise executor.lock_lost(executor.locks, error) from error
+
     pause = None if attempts is None or executor.locks else attempts.pause(error)
     if pause is None:
         yield from executor.check_lost_transaction()
         raise error
+
     executor.emit("retry", f"asking for the lock {name!r} again after: {error.details}")
     yield Sleep(pause)

@@ -16,7 +16,9 @@ from dqlite_dbapi.protocol.backoff import delays
 
 _TIMED_OUT = "could not get a connection from the pool within {:.3g} s (its `timeout`)"
 C = TypeVar("C")
-_MIN_BACKOFF, _MAX_BACKOFF = 0.1, 10.0  # seconds between failed attempts to open a connection
+#: Seconds between failed attempts to open a connection.
+_MIN_BACKOFF = 0.1
+_MAX_BACKOFF = 10.0
 _MIN_IDLE_INTERVAL = 0.1  # minimum seconds between two scans for unused connections
 #: Lifetimes differ by up to 10 %, so that not all connections are replaced at the same time.
 _JITTER = 0.1
@@ -41,7 +43,7 @@ class Limits:
         return cls(min_size, min_size if max_size is None else max_size, **others)
 
     def __post_init__(self) -> None:
-        """`InterfaceError` for a value that makes no sense."""
+        """Raise `InterfaceError` for a value that makes no sense."""
         if not 0 <= self.min_size <= self.max_size or self.max_size < 1:
             raise InterfaceError(
                 f"a pool cannot have min_size={self.min_size} and max_size={self.max_size}",
@@ -165,7 +167,7 @@ class PoolState(Generic[C]):
     def check_out(self, now: float) -> C | None:
         """Check out the most recently used idle connection, so that others reach `max_idle`.
 
-        None if no connection is idle.
+        Returns None if no connection is idle.
         """
         if not self._idle:
             return None
@@ -181,11 +183,13 @@ class PoolState(Generic[C]):
         Raises `PoolClosed`, and `TooManyRequests` if `max_waiting` requests wait already.
         """
         self.require_open()
-        counters, limit = self.counters, self.limits.max_waiting
+        counters = self.counters
+        limit = self.limits.max_waiting
         counters.requests_num += 1
         if limit and len(self._waiting) >= limit:
             counters.requests_errors += 1
             raise TooManyRequests(f"{limit} requests already wait for a connection (max_waiting)")
+
         counters.requests_queued += 1
         waiter: Waiter[C] = Waiter(wake, now)
         self._waiting.append(waiter)
@@ -195,15 +199,17 @@ class PoolState(Generic[C]):
         """End a wait: return the connection, or raise the waiter's error or `PoolTimeout`."""
         if waiter.connection is not None:
             return waiter.connection
+
         self._dequeue(waiter, now)
         self.counters.requests_errors += 1
         if waiter.error is not None:
             raise waiter.error
-        raise PoolTimeout(
-            _TIMED_OUT.format(round(now - waiter.since, 3)),
-            hint=f"{len(self._checked_out)} of {self.limits.max_size} connections are in use"
-            + (f"; opening another failed: {self._error}" if self._error is not None else ""),
-        ) from self._error
+
+        hint = f"{len(self._checked_out)} of {self.limits.max_size} connections are in use"
+        if self._error is not None:
+            hint += f"; opening another failed: {self._error}"
+        message = _TIMED_OUT.format(round(now - waiter.since, 3))
+        raise PoolTimeout(message, hint=hint) from self._error
 
     def check_timeout(self, seconds: float, failure: Exception) -> PoolTimeout:
         """Return the error for a request that ran out of time after a failed check."""
@@ -234,24 +240,27 @@ class PoolState(Generic[C]):
         return any(idle is connection for idle, _ in self._idle)
 
     def entry_of(self, connection: C) -> Entry:
-        """Return the entry of a checked-out connection; `InterfaceError` for any other."""
+        """Return the entry of a checked-out connection. Raises `InterfaceError` for any other."""
         if not self.is_checked_out(connection):
             raise InterfaceError("the connection is not from this pool, or was already returned")
         return self._checked_out[id(connection)]
 
     def check_in(self, connection: C, now: float, *, keep: bool, is_check: bool = False) -> bool:
-        """Check a connection in. False if the pool does not keep it: the caller must close it.
+        """Check a connection in. Returns False if it is not kept: the caller must then close it.
 
         `keep`: the connection is reusable. `is_check`: it came from `check_out_idle`, or has failed
         a check; it then counts as neither used nor returned.
         """
-        entry, counters = self.entry_of(connection), self.counters
+        entry = self.entry_of(connection)
+        counters = self.counters
         del self._checked_out[id(connection)]
+
         if is_check:
             counters.connections_lost += not keep
         else:
             counters.usage_ms += (now - entry.since) * 1000
             counters.returns_bad += not keep
+
         is_surplus = self.closed or now >= entry.expires or self.size >= self.limits.max_size
         if not keep or is_surplus:
             return False
@@ -280,6 +289,7 @@ class PoolState(Generic[C]):
         if not self._waiting:
             self._idle.append((connection, entry))
             return
+
         waiter = self._waiting.popleft()
         waiter.connection = connection
         self._checked_out[id(connection)] = entry
@@ -298,6 +308,7 @@ class PoolState(Generic[C]):
         for key, entry in self._checked_out.copy().items():
             if entry.reference() is None:
                 self._checked_out.pop(key, None)
+
         closing = self._evict(now)
         opening = min(self._to_open(now), limit)
         self._opening += opening
@@ -305,7 +316,8 @@ class PoolState(Generic[C]):
 
     def _evict(self, now: float) -> list[C]:
         """Remove idle connections that are too old, too many or unused for too long."""
-        limits, size = self.limits, self.size
+        limits = self.limits
+        size = self.size
         closing = []
         for _ in range(len(self._idle)):
             connection, entry = self._idle.popleft()
@@ -335,7 +347,7 @@ class PoolState(Generic[C]):
         return 1 if wanted and not self._opening and now >= self._next_try else 0
 
     def pause(self, now: float) -> float | None:
-        """Return the seconds until `maintain` is due; None if only a new call can make it due."""
+        """Return the seconds until `maintain` is due, or None if only a new call makes it due."""
         if self.closed:
             return None
         if self._missing() and not self._opening:
@@ -343,6 +355,7 @@ class PoolState(Generic[C]):
         limits = self.limits
         if not self.size:
             return None
+
         # The next time at which a connection expires, or has been idle for too long.
         times = [now + max(limits.max_idle, _MIN_IDLE_INTERVAL)]
         times += [entry.expires for _, entry in self._idle]
@@ -352,13 +365,17 @@ class PoolState(Generic[C]):
         return max(min(times) - now, 0.0)
 
     def opened(self, connection: C, now: float, seconds: float, baseline: Any = None) -> bool:
-        """Add a connection, which took `seconds` to open. False: the caller must close it."""
+        """Add a connection, which took `seconds` to open.
+
+        Returns False if it is not kept: the caller must then close it.
+        """
         self._opening -= 1
         self.counters.connections_num += 1
         self.counters.connections_ms += seconds * 1000
         self._clear_failures()
         if self.closed or self.size >= self.limits.max_size:
             return False
+
         notify = self._notify
         expires = now + self.limits.max_lifetime * (1 - _JITTER * self._random())
         reference = weakref.ref(connection, lambda _: notify())
@@ -377,10 +394,12 @@ class PoolState(Generic[C]):
         self.counters.connections_num += 1
         self.counters.connections_errors += 1
         self.counters.connections_ms += seconds * 1000
-        self._error, self._is_final = error, is_final
+
+        self._error, self._is_final = error, is_final  # Ctrl-C must not split these
         if self._failing_since is None:
             self._failing_since = now
         self._next_try = now + next(self._pauses)
+
         if is_final:
             self._notify_full()
             if not self._checked_out:
@@ -429,6 +448,7 @@ class PoolState(Generic[C]):
         self.require_open()
         if self.is_full:
             return
+
         if self._error is not None and self._is_final:
             raise self._error
         raise PoolTimeout(
@@ -438,7 +458,7 @@ class PoolState(Generic[C]):
         ) from self._error
 
     def resize(self, min_size: int, max_size: int | None) -> None:
-        """Change the limits; `max_size` None: the same as `min_size`."""
+        """Change the limits. If `max_size` is None, it is the same as `min_size`."""
         limit = min_size if max_size is None else max_size
         self.limits = replace(self.limits, min_size=min_size, max_size=limit)
 

@@ -36,7 +36,7 @@ _CHECK_SCHEMA = encode_sql(
 def required_freshness(
     executor: Executor, statement: Statement, consistency: str, staleness: float
 ) -> Flow[Freshness | None]:
-    """Return how fresh a replica must be for this read; None if it must run at the leader.
+    """Return how fresh a replica must be for this read, or None if it must run at the leader.
 
     `session` reads must see this connection's writes, so the leader is asked for its log index once
     after a write. All reads must see the changes that `wait_for_change` has reported.
@@ -49,10 +49,12 @@ def required_freshness(
         return None  # a migration writes what it has read
     if executor.locks:
         return None  # a replica may lack the last holder's writes, and cannot detect a lost lock
+
     seen = executor.store.seen_changes.get(executor.options.database)
     seen_index = 0 if seen is None else seen.index
     if consistency == "stale":
         return Freshness(staleness, seen_index)
+
     if executor.transaction.is_open:
         return None
     key = (executor.transaction.serial, executor.transaction.writes, executor.session.address)
@@ -62,6 +64,7 @@ def required_freshness(
         reply = yield from executor.execute(_READ_INDEX, (), implicit=False)
         executor.write_index = reply.take(1)[0][0] if isinstance(reply, RowBuffer) else 0
         executor.write_index_key = key
+
     return Freshness(staleness, max(executor.write_index, seen_index))
 
 
@@ -73,7 +76,8 @@ def read_linearizably(
 
     Each attempt may reach a different leader, so the method is chosen when the request is sent.
     """
-    started, send = time.monotonic(), partial(_send_linearizable, executor)
+    started = time.monotonic()
+    send = partial(_send_linearizable, executor)
     reply = yield from executor.execute(statement, params, attempts=attempts, send=send)
     if reply is None:
         attempts = attempts or executor.attempts(started)
@@ -112,10 +116,12 @@ def _read_by_write(
             yield from executor.execute(BEGIN_FOR_READ, (), send=send_begin)
             if executor.session.has_read_index:  # the leader has changed since the last request
                 break
+
             executor.transaction.is_internal = True
             rows = yield from executor.execute(_READ_USER_VERSION, ())
             version = rows.take(1)[0][0] if isinstance(rows, RowBuffer) else 0
             yield from executor.execute(lookup(f"PRAGMA user_version = {version}"), ())
+
             reply = yield from executor.execute(statement, params)
             if isinstance(reply, RowBuffer):
                 yield from executor.stream.read_rest(reply)
@@ -130,6 +136,7 @@ def _read_by_write(
                     raise
                 reason = f"no quorum confirmed the read in time: {error.message}"
                 raise timed_out(reason, error.address) from error
+
             executor.emit("retry", f"retrying a linearizable read after: {error.details}")
             yield Sleep(pause)
     return (yield from read_linearizably(executor, statement, params, attempts))

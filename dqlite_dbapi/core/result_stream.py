@@ -42,7 +42,7 @@ class ResultStream:
 
     def begin(self, result: RowBuffer) -> None:
         """Remember that more chunks of `result` are to come."""
-        self._result, self.is_open = weakref.ref(result), True
+        self._result, self.is_open = weakref.ref(result), True  # Ctrl-C must not split these
 
     def end(self) -> None:
         """Forget the open result or the unsent rows."""
@@ -65,7 +65,7 @@ class ResultStream:
 
     def hook_flush(self, flush: Callable[[], Flow[None]]) -> None:
         """Have `flush`, which sends the rows of executemany, run before the next statement."""
-        self._flush, self.is_open = flush, True
+        self._flush, self.is_open = flush, True  # Ctrl-C must not split these
 
     def unhook_flush(self, flush: Callable[[], Flow[None]]) -> None:
         """Undo `hook_flush`, unless another one has been hooked since."""
@@ -90,6 +90,7 @@ class ResultStream:
             elif self.session.is_unfinished:  # the chunk was invalid, and others follow
                 yield from self.abandon(is_read=False)
             raise
+
         result.extend(chunk.rows)
         result.more = chunk.more
         if not chunk.more:
@@ -110,10 +111,12 @@ class ResultStream:
         if self._flush is not None:
             yield from self._flush()
             return
+
         result = self._result() if self._result is not None else None
         if result is None:
             yield from self.abandon(rolls_back=rolls_back)
             return
+
         chunks = 0
         try:
             while result.more and not (rolls_back and chunks == _DROP_AFTER):
@@ -124,6 +127,7 @@ class ResultStream:
             result.error = error
             if isinstance(error, Interrupted):
                 raise
+
         if result.more:
             self.lose(reason)
             yield from self.abandon(rolls_back=True)
@@ -140,6 +144,7 @@ class ResultStream:
         if result is not None:
             result.more = False
         self.end()
+
         session = self.session
         keeps_session = self._transaction.is_open and not rolls_back
         if session.is_unfinished and session.has_interrupt:
@@ -151,6 +156,7 @@ class ResultStream:
                 session.drop()
                 self._transaction.lost(error)
             return
+
         # Members of older releases cancel a statement only on request from another connection.
         can_cancel = bool(session.number) and is_read
         yield from self._skip(_CANCEL_AFTER if can_cancel else _DROP_AFTER, session.timeout)
@@ -159,6 +165,7 @@ class ResultStream:
                 yield SideFlow(end_statement(session, time.monotonic, _CANCEL_TIMEOUT))
                 # What the member had sent before is still to come.
                 yield from self._skip(math.inf, _CANCEL_TIMEOUT)
+
         if keeps_session:
             yield from self._skip(math.inf, math.inf)
         if session.is_unfinished:
@@ -167,7 +174,8 @@ class ResultStream:
     def _skip(self, limit: float, seconds: float) -> Flow[None]:
         """Read and discard at most `limit` chunks of a result, for at most `seconds`."""
         session = self.session
-        chunks, deadline = 0, time.monotonic() + seconds
+        chunks = 0
+        deadline = time.monotonic() + seconds
         while session.is_unfinished and chunks < limit and time.monotonic() <= deadline:
             chunks += 1
             try:

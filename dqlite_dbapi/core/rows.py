@@ -94,7 +94,7 @@ class RowBuffer:
         return taken
 
     def move(self, count: int) -> bool:
-        """Skip `count` rows, or go back; False if such a row is not held."""
+        """Skip `count` rows, or go back. Returns False if that row is not in the buffer."""
         target = self.index + count
         if not 0 <= target <= len(self.rows):
             return False

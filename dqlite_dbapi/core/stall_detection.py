@@ -19,7 +19,8 @@ from dqlite_dbapi.protocol.effects import Flow, Open
 from dqlite_dbapi.protocol.session import Session
 
 #: Bounds on the timeout of one poll, in seconds.
-_MIN_POLL_TIME, _MAX_POLL_TIME = 0.25, 1.0
+_MIN_POLL_TIME = 0.25
+_MAX_POLL_TIME = 1.0
 
 Listener = Callable[[LargeCommit], object]
 
@@ -52,18 +53,22 @@ class RequestProgress:
         return min(self._advanced_at + timeout, deadline) - time.monotonic()
 
     def _probe(self, timeout: float) -> Flow[LargeCommit | None]:
-        address, number = self._session.address, self._session.number
+        address = self._session.address
+        number = self._session.number
         session = Session(address, time.monotonic, timeout)
         yield Open(address, timeout)
         yield from session.open(None, lists=False)
+
         if self._counts_running:
             running = (yield from membership.inspect(session)).statements
             if any(each.session == number for each in running):
                 self._advanced_at = time.monotonic()
                 return None
+
         # Large COMMITs run one at a time, so progress of one counts for all that wait behind it.
         active = tuple((yield from commits.in_progress(session)))
         commit = next((each for each in active if each.session == number), None)
         if commit is not None and active != self._commits:
-            self._commits, self._advanced_at = active, time.monotonic()
+            self._advanced_at = time.monotonic()
+            self._commits = active
         return commit

@@ -78,15 +78,19 @@ def supervised(
                 executor.in_user_code = False
                 result: T = end.value
                 break
+
             try:
-                answer, resume = (yield from _perform(executor, step, proceed)), steps.send
+                answer = yield from _perform(executor, step, proceed)
+                resume = steps.send
             except Exception as error:
                 # Any other exception can have come in the middle of an exchange.
                 if not (isinstance(error, Error) or executor.in_user_code):
                     raise
-                answer, resume = error, steps.throw
+                answer = error
+                resume = steps.throw
     finally:
         executor.is_in_supervisor = was_inside
+
     if executor.supervisor is None and executor.session.is_connected:
         yield from executor.limit_exchange(None)
     return result
@@ -114,10 +118,12 @@ def _perform(executor: Executor, step: Step, proceed: Callable[[], Flow[None]] |
         return None
     if isinstance(step, Generator):
         return (yield from step)
+
     sql, params = step if isinstance(step, tuple) else (step, ())
     statement = None if sql is None else lookup(sql)
     if statement is not None and statement.kind is Kind.ROLLBACK:
         return (yield from executor.rollback())  # which never fails, and never reconnects
+
     if executor.session.is_connected:
         supervisor = executor.supervisor
         yield from executor.limit_exchange(supervisor.statement_timeout if supervisor else None)

@@ -29,14 +29,20 @@ def offset(timestamp: int) -> int:
 def _transitions() -> list[int]:
     if time.localtime(0).tm_zone == time.localtime(_MAX_TIME).tm_zone == "UTC":
         return []
+
     transitions: list[int] = []
-    start, previous = 0, offset(0)
+    start = 0
+    previous = offset(0)
     while start < _MAX_TIME:
         end = min(start + _STEP, _MAX_TIME)
         if offset(end) != previous:
+            # Bisect for the first second that has the new offset.
             while end - start > 1:
                 middle = (start + end) // 2
-                start, end = (middle, end) if offset(middle) == previous else (start, middle)
+                if offset(middle) == previous:
+                    start = middle
+                else:
+                    end = middle
             previous = offset(end)
             transitions += end, previous
         start = end

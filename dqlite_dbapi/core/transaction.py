@@ -160,15 +160,18 @@ class Transaction:
         #: Its BEGIN and SAVEPOINTs, as long as it has done nothing else and taken no lock.
         self.preamble: tuple[Statement, ...] = ()
         self.repeatable: tuple[Statement, ...] = ()  #: the same, before the running statement
+
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
         #: The `transaction()` blocks that the program is in, the outermost first. They may outlast
         #: the transaction, which SQLite rolls back after some errors.
         self.blocks: list[object] = []
         self.is_new = False  #: whether the driver has begun it for the call that is running
+
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
         self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken it
         self.is_concurrent = False  #: whether its writes let other writers in while it is idle
+
         self.token: TransactionToken | None = None  #: resolves the outcome of a lost COMMIT
         #: While `core.retry` commits: returns until when (monotonic) to ask for a lost outcome.
         self.outcome_deadline: Callable[[], float] | None = None
@@ -177,10 +180,12 @@ class Transaction:
         #: The error of a COMMIT that lost the transaction, until a rollback, a write or a new
         #: session.
         self.lost_commit: Error | None = None
+
         self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
         self.loss = _CONNECTION_BROKE  #: why it is LOST with its connection
         self.may_be_terminated = False  #: whether the leader has yet to be asked why it is LOST
         self.is_terminated = False  #: whether it is LOST because an operator has ended the session
+
         self.is_internal = False  #: whether it is the driver's own, hidden from the program
         self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
         #: Whether it was begun implicitly, and has had no statement for which `sqlite3` begins one.
@@ -258,9 +263,10 @@ class Transaction:
         """Record that the server has executed `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
+            # One statement, so that Ctrl-C cannot split it.
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
-            self.is_assumed, self.lost_commit = False, None
+            self.is_assumed, self.lost_commit = False, None  # Ctrl-C must not split these
             self.has_write_lock = begins_with_lock(statement)
             self.is_concurrent = statement.text.startswith(BEGIN_CONCURRENT)
             self.preamble = () if self.has_write_lock else (statement,)
@@ -270,6 +276,7 @@ class Transaction:
             self.ended()
         elif kind is Kind.SAVEPOINT:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
+                # One statement, so that Ctrl-C cannot split it.
                 self.state, self.opening = TransactionState.OPEN, statement
                 self.may_have_written = self.has_work = self.is_committing = False
                 self.is_assumed = False
@@ -287,17 +294,19 @@ class Transaction:
 
     def locked(self) -> None:
         """Record that the open transaction has taken the write lock, and keeps it to its end."""
+        # One statement, so that Ctrl-C cannot split it.
         self.has_write_lock, self.is_concurrent, self.preamble = True, False, ()
 
     def ended(self) -> None:
         """Record that no transaction is open any more."""
-        self.state, self.opening = TransactionState.IDLE, None
+        self.state, self.opening = TransactionState.IDLE, None  # Ctrl-C must not split these
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_internal = False
         self.is_implicit = self.is_assumed = self.is_concurrent = self.is_early = False
+        # One statement, so that Ctrl-C cannot split it.
         self.token, self.has_write_lock, self.lost_commit = None, False, None
-        self.aborted_by, self.loss = None, _CONNECTION_BROKE
+        self.aborted_by, self.loss = None, _CONNECTION_BROKE  # Ctrl-C must not split these
         self.may_be_terminated = self.is_terminated = False
         self.serial += 1
 
@@ -306,6 +315,7 @@ class Transaction:
         if self.is_internal:
             self.ended()
         if self.is_open:
+            # One statement, so that Ctrl-C cannot split it.
             self.state, self.may_be_terminated = TransactionState.LOST, is_unanswered(cause)
 
     def is_aborted_by(self, statement: Statement, error: Error) -> bool:
@@ -323,6 +333,7 @@ class Transaction:
             self.ended()
             self.lost_commit = error
         else:  # further statements would be stored without the earlier ones
+            # One statement, so that Ctrl-C cannot split it.
             self.state, self.aborted_by = TransactionState.LOST, error
 
     def call_interrupted(self) -> None:
@@ -355,6 +366,7 @@ class Transaction:
             return
         if error.is_ambiguous:
             raise commit_unknown("the last commit got no answer, and cannot be repeated") from error
+
         hint = "run the whole transaction again, not only commit()"
         if not error.is_disconnect:
             raise _rolled_back("the last commit", error, hint) from error
@@ -367,20 +379,23 @@ class Transaction:
     def require_usable(self) -> None:
         """Raise an error if the transaction was lost and rollback() was not called yet.
 
-        `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`. `OperationalError` in a
-        `transaction()` block whose transaction has ended, and after `aborted`.
+        The error is `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`. It is
+        `OperationalError` in a `transaction()` block whose transaction has ended, and after
+        `aborted`.
         """
         if self.blocks and self.state is TransactionState.IDLE:
             raise OperationalError(
                 "an earlier error has rolled back the whole transaction of this block",
                 hint=_BLOCK_HINT,
             )
+
         if self.state is TransactionState.LOST:
             if self.is_committing:
                 advice = "call rollback() to use this connection again"
                 raise commit_unknown("the commit was interrupted", advice=advice)
             if self.is_terminated:
                 raise terminated()
+
             hint = _BLOCK_HINT if self.blocks else "call rollback() and run the transaction again"
             if cause := self.aborted_by:
                 raise _rolled_back("the end of a savepoint", cause, hint) from cause
@@ -417,6 +432,7 @@ def outcome(error: Error, *, commits: bool) -> Error:
     """
     if not commits or error.is_ambiguous:
         return error
+
     if error.code is not None and not _is_closed_locally(error):
         unknown = error.code in AMBIGUOUS_CODES
     else:

@@ -28,7 +28,8 @@ from dqlite_dbapi.wire.responses import Result
 _log = get_logger("dqlite_dbapi.statements")
 _EXEC_MANY = int(Request.EXEC_MANY)
 #: The buffer is flushed at this many rows or bytes. A single row may be larger.
-_MAX_ROWS, _MAX_BYTES = 10_000, 1 << 20
+_MAX_ROWS = 10_000
+_MAX_BYTES = 1 << 20
 
 
 def execute_many(
@@ -42,18 +43,22 @@ def execute_many(
     rows = executor.call_user_code(iter, items)
     if rows is items and executor.iterators is not None:
         executor.iterators.use(items)
+
     # A list or tuple can be encoded in one go. Any other iterable runs code of the program for each
     # item, which may use this connection, so its items are taken one by one.
     is_sequence = type(items) is list or type(items) is tuple
     writer = _BulkWriter(executor, statement, is_sequence=is_sequence)
     is_autocommit = not (executor.transaction.is_open or statement.kind in executor.begin_on)
+
     try:
         try:
+            # A span is a run of items: the whole sequence, or a tuple of one item.
             spans: Iterator[Any] = iter([items]) if is_sequence else zip(rows)
             while True:
                 span = executor.call_user_code(next, spans, ())
                 if not span:
                     break
+
                 position = 0
                 # `encode_from` is the fast path; `add` handles the item at which it stopped.
                 while (position := writer.encode_from(span, position)) < len(span):
@@ -77,6 +82,7 @@ def execute_many(
         raise
     finally:
         writer.unhook_flush()
+
     return writer.sender.changed
 
 
@@ -87,7 +93,9 @@ class _BulkWriter:
         """`is_sequence`: the items are a list or tuple, so all are available already."""
         #: Runs the rows, and counts them.
         self.sender = BatchSender[bytes](
-            *(executor, self._encode, FallbackSender(executor, statement).send),
+            executor,
+            self._encode,
+            FallbackSender(executor, statement).send,
             name="rows",
             implicit=True,
         )
@@ -103,10 +111,12 @@ class _BulkWriter:
 
         This only extends a buffer that has rows, since `add` has made all checks for the first one.
         """
-        executor, rows = self._executor, self._rows
+        executor = self._executor
+        rows = self._rows
         is_buffering = rows and executor.stream.has_unsent
         if not is_buffering or executor.adapters.covers_natives:
             return position
+
         free = _MAX_BYTES - self._size
         position, size = encode_rows(items, position, self._statement.slots, rows, _MAX_ROWS, free)
         self._size += size
@@ -114,22 +124,27 @@ class _BulkWriter:
 
     def add(self, item: Parameters) -> Flow[None]:
         """Send one item now, or buffer it."""
-        statement, executor = self._statement, self._executor
+        statement = self._statement
+        executor = self._executor
         if self._error is not None:
             raise self._error
+
         if type(item) is tuple and len(item) == statement.slots:
             values: Sequence[object] = item
         else:
             values = executor.call_user_code(bind, statement, item)
+
         if not self._may_buffer():
             yield from self.flush()
             yield from self._execute_row(values)
             return
+
         row = executor.call_user_code(encode_row, values, executor.adapters)
         if not self._rows:
             yield from self._hook_flush()
         self._rows.append(row)
         self._size += len(row)
+
         if len(self._rows) >= _MAX_ROWS or self._size > _MAX_BYTES:
             yield from self.flush()
 
@@ -176,23 +191,29 @@ class _BulkWriter:
         rows = self._rows
         if not rows:
             return
-        executor, text = self._executor, self._statement.text
+
+        executor = self._executor
+        text = self._statement.text
         self.unhook_flush()
-        self._rows, self._size = [], 0
+        self._rows, self._size = [], 0  # Ctrl-C must not split these
+
         if executor.trace is not None:
             for _ in rows:
                 executor.call_user_code(executor.trace, text)
+
         started = time.monotonic()
         try:
             # Only the last row can be as long as a message may be.
             is_long = len(rows[-1]) > _MAX_BYTES
-            for batch in (rows[:-1], rows[-1:]) if is_long else (rows,):
+            batches = (rows[:-1], rows[-1:]) if is_long else (rows,)
+            for batch in batches:
                 yield from self.sender.run(lambda _: self._statement, batch)
         except Error as error:
             self._error = error
             raise
         finally:
-            slow, seconds = executor.options.slow_query, time.monotonic() - started
+            slow = executor.options.slow_query
+            seconds = time.monotonic() - started
             if slow is not None and seconds >= slow:
                 sql = without_values(text)
                 _log.warning("slow statements, %.3f s for %d rows: %s", seconds, len(rows), sql)

@@ -16,11 +16,13 @@ from dqlite_dbapi.wire.constants import MAX_NARROW_PARAMS, Request
 from dqlite_dbapi.wire.requests import SQL_PREFIX, encode_many, encode_sql
 from dqlite_dbapi.wire.responses import Progress, decode_result
 
-_EXEC, _QUERY = int(Request.EXEC_SQL), int(Request.QUERY_SQL)
+_EXEC = int(Request.EXEC_SQL)
+_QUERY = int(Request.QUERY_SQL)
 #: From this many rows on, it pays to read the schema to see whether one INSERT can take them all.
 _WORTH_READING_SCHEMA = 16
 #: Limits of one statement: parameters, and rows.
-_MAX_PARAMS, _MAX_ROWS = 1000, 500
+_MAX_PARAMS = 1000
+_MAX_ROWS = 500
 
 
 class FallbackSender:
@@ -36,11 +38,13 @@ class FallbackSender:
     def send(self, rows: Sequence[bytes]) -> Flow[Progress]:
         """Send the first of `rows`, as many as one statement can take."""
         count = yield from self._batch_size(len(rows))
-        text, params = self._statement.encoded, self._statement.slots
+        text = self._statement.encoded
+        params = self._statement.slots
         if count > 1 and self._template is not None:
             text = self._template.text(count)
         schema = int(count * params > MAX_NARROW_PARAMS)
         message = encode_many(_EXEC, SQL_PREFIX + text, list(rows[:count]), params, schema)
+
         try:
             frame = yield from self._executor.session.call(message)
         except Error as error:
@@ -66,14 +70,18 @@ class FallbackSender:
         transaction = self._executor.transaction
         if not transaction.is_open:
             return 1
+
         if transaction.serial != self._serial:
-            self._serial, self._is_plain = transaction.serial, None
+            self._is_plain = None
+            self._serial = transaction.serial
             self._template = find_template(self._statement)
             return 1
+
         if self._template is None:
             return 1
         if self._is_plain is None and rows > _WORTH_READING_SCHEMA:
             yield from self._read_schema(self._template.table)
+
         limit = min(rows - 1, _MAX_ROWS, _MAX_PARAMS // self._template.params)
         return max(1, limit) if self._is_plain else 1
 

@@ -19,7 +19,8 @@ from dqlite_dbapi.wire.primitives import encode_text
 from dqlite_dbapi.wire.requests import encode_sql
 from dqlite_dbapi.wire.responses import Progress, decode_result
 
-_EXEC, _EXEC_MANY = int(Request.EXEC_SQL), int(Request.EXEC_MANY)
+_EXEC = int(Request.EXEC_SQL)
+_EXEC_MANY = int(Request.EXEC_MANY)
 #: Statements that can share a request: they write, and leave no state that the driver has to know.
 _BATCHABLE = re.compile(
     r"(?:insert|replace|update|delete|(?:create|drop|alter)(?!.*\btemp(?:orary)?\b))\b",
@@ -40,6 +41,7 @@ def run_script(executor: Executor, texts: Sequence[str]) -> Flow[None]:
     """
     if not executor.transaction.blocks:
         yield from executor.commit()
+
     script = Script(executor, texts)
     try:
         yield from script.run()
@@ -47,6 +49,7 @@ def run_script(executor: Executor, texts: Sequence[str]) -> Flow[None]:
         if len(texts) > 1:  # not in the text, which is SQLite's alone
             progress = f"statement {script.done + 1} of the script; {script.committed} committed"
             error.hint = f"{progress}; {error.hint}" if error.hint else progress
+
         committed = map(lookup, texts[: script.committed])
         if error.is_retryable and any(map(may_change_data, committed)):
             error.is_retryable = False  # the same call would apply those again
@@ -61,7 +64,7 @@ class Script:
         self._executor = executor
         self._texts = texts
         self._sender = BatchSender[str](
-            *(executor, self._encode, self._send_plain), name="statements", implicit=False
+            executor, self._encode, self._send_plain, name="statements", implicit=False
         )
 
     @property
@@ -71,19 +74,24 @@ class Script:
 
     def run(self) -> Flow[None]:
         """Run all statements."""
-        executor, sender = self._executor, self._sender
+        executor = self._executor
+        sender = self._sender
         while sender.done < len(self._texts):
             was_open = executor.transaction.is_open
-            self.committed = self.committed if was_open else sender.done
+            if not was_open:
+                self.committed = sender.done
+
             try:
                 yield from self._run_next()
             except Error:
-                self.committed = self.committed if was_open else sender.done
+                if not was_open:
+                    self.committed = sender.done
                 raise
 
     def _run_next(self) -> Flow[None]:
         """Run the next statement, or the next few together."""
-        executor, sender = self._executor, self._sender
+        executor = self._executor
+        sender = self._sender
         batch = _next_batch(self._texts, sender.done)
         # A supervisor must see each statement, and the check for function stubs may have to.
         if len(batch) > 1 and executor.supervisor is None and not executor.stubs:
@@ -93,6 +101,7 @@ class Script:
             warn_of_new_keys(executor, batch)
             yield from sender.run(lambda rest: lookup(_last_write_user(rest) or batch[0]), batch)
             return
+
         reply = yield from executor.execute(lookup(self._texts[sender.done]), (), implicit=False)
         sender.done += 1
         if isinstance(reply, RowBuffer) and reply.more:

@@ -65,6 +65,7 @@ class BatchSender(Generic[T]):
             is_committed = executor.transaction.state is TransactionState.IDLE and not begins
             if executor.needs_slow_path:
                 yield from executor.limit_transaction()
+
             self._succeeded = 0
             try:
                 yield from executor.execute(
@@ -82,25 +83,28 @@ class BatchSender(Generic[T]):
     def _retry_size(self, error: Error) -> int:
         """Return how many items of the last request are to run again, without the failing one."""
         if error.is_ambiguous:
-            first, last = self.done + 1, self.done + self._sent
+            first = self.done + 1
+            last = self.done + self._sent
             error.message += f" ({self._name} {first} to {last}, all or none of them)"
         if error.is_disconnect or error.is_ambiguous:
             return 0
+
         if not self._succeeded and error.code == _SQLITE_FULL:  # several transactions may do
             return self._sent // 2
         return self._succeeded
 
     def _send(self, _statement: Statement, items: Sequence[object]) -> Flow[Result]:
         """Send one request for the first of `items`."""
-        executor, session = self._executor, self._executor.session
+        executor = self._executor
+        session = self._executor.session
         batch: Sequence[T] = items[: self._batch_size]  # type: ignore[assignment]
         self._sent = len(batch) if session.has_exec_many else 1
         if not session.has_exec_many:
             return self._record((yield from self._send_plain(batch)), session)
+
         if executor.transaction.is_committing:
-            return (
-                yield from executor.exchange_commit(self._exchange, session, self._encode(batch))
-            )
+            message = self._encode(batch)
+            return (yield from executor.exchange_commit(self._exchange, session, message))
         return (yield from self._exchange(session, self._encode(batch)))
 
     def _exchange(self, session: Session, message: bytes) -> Flow[Result]:
@@ -115,6 +119,7 @@ class BatchSender(Generic[T]):
         """Record the progress of a request, and raise its failure."""
         self._succeeded, changed, failure = progress
         error = None if failure is None else from_failure(*failure, session.address)
+
         is_kept = error is None or (self._executor.transaction.is_open and not error.is_disconnect)
         if is_kept:
             self.changed += changed
