@@ -46,6 +46,7 @@ class Signal:
                 await self._waiter
             finally:
                 timer.cancel()
+        # One statement, since another thread may call `set` meanwhile.
         self._is_set, self._waiter = False, None
 
 
@@ -64,9 +65,10 @@ class Affinity:
     def enter(self) -> bool:
         """Bind to the running loop; return True if it replaces another one.
 
-        `InterfaceError` if that one is still in use.
+        Raises `InterfaceError` if that one is not closed yet.
         """
-        before, loop = self._loop, asyncio.get_running_loop()
+        before = self._loop
+        loop = asyncio.get_running_loop()
         if before is not None and before is not loop and not before.is_closed():
             raise InterfaceError("the pool is in use by another event loop")
         self._loop = loop

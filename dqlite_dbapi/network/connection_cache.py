@@ -54,7 +54,8 @@ class ConnectionCache:
     def take(self, address: str) -> _Idle | None:
         """Return the connection that was used last, if there is one."""
         with self._lock:
-            return idle.pop() if (idle := self._idle.get(address)) else None
+            idle = self._idle.get(address)
+            return idle.pop() if idle else None
 
     def put(self, connection: _Idle) -> None:
         """Keep a connection, or close it if it is not wanted."""
@@ -95,18 +96,22 @@ class CachingIO(SyncIO):
         self._session: Session | None = None
 
     def resume(self, address: str, timeout: float, *, for_files: bool = False) -> Session | None:
-        """Take over an idle connection to a member, and return its session; None without one.
+        """Take over an idle connection to a member. Returns its session, or None if there is none.
 
         A connection to a stub server is used only `for_files`, which a damaged member serves.
         """
         self.drop()
         self._raise_if_stopped()
+
         while idle := self._cache.take(address):
             if idle.credentials != self._credentials:  # the old ones may have been revoked
                 idle.io.close()
                 continue
+
             self._adopt(idle.io)
-            self._is_new, self._watch, idle.session.timeout = False, None, timeout
+            self._is_new = False
+            self._watch = None
+            idle.session.timeout = timeout
             self._set_limit(timeout)
             with suppress(ConnectionLost):
                 self._check()
@@ -141,6 +146,7 @@ class CachingIO(SyncIO):
     def _perform(self, effect: Effect) -> Any:
         if not isinstance(effect, Open) or effect.session is None:
             return super()._perform(effect)
+
         is_cached = self.resume(effect.address, effect.timeout)
         self._session = None
         if is_cached and self._socket and dns_cache.resolves_to(effect.address, self._socket):

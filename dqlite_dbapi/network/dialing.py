@@ -62,8 +62,11 @@ class Dial:
     def __init__(self, address: str, timeout: float, wake: Callable[[], None]) -> None:
         """`timeout`: seconds for all of it, with the look-up. Any thread may call `wake`."""
         now = time.monotonic()
-        self._address, self._timeout, self._deadline = address, timeout, now + timeout
+        self._address = address
+        self._timeout = timeout
+        self._deadline = now + timeout
         self._wake = wake
+
         self._waiting = list(literal(address))
         self._tried: list[Target] = []
         self._pending: dict[socket.socket, Target] = {}
@@ -71,6 +74,7 @@ class Dial:
         self._error: Exception | None = None
         self._name: HostName | None = None
         self._lookup: Lookup | None = None  # until its answer is taken
+
         if not self._waiting:
             self._name = name_of(address)
             self._lookup = self._name.look_up()
@@ -89,9 +93,9 @@ class Dial:
         return max(min(due, self._deadline) - time.monotonic(), 0)
 
     def advance(self) -> socket.socket | None:
-        """Return a connected socket, which does not block; None if there is none yet.
+        """Return a connected socket, which does not block, or None if there is none yet.
 
-        `ConnectionLost` if all addresses have failed, `Timeout` when the time is over.
+        Raises `ConnectionLost` if all addresses have failed, and `Timeout` when the time is over.
         """
         self._queue_addresses()
         while True:
@@ -100,6 +104,7 @@ class Dial:
             if not self._waiting or time.monotonic() < self._next_at:
                 break
             self._begin(self._waiting.pop(0))
+
         # If the last known addresses refuse, the next attempt gets what the look-up finds.
         if not (self._pending or self._waiting) and (self._tried or self._lookup is None):
             raise unreachable(self._error, self._address)
@@ -134,13 +139,15 @@ class Dial:
             return
         if self._lookup.is_done:
             self._error = self._error or self._lookup.error
-            self._next_at = self._next_at if self._pending else 0
+            if not self._pending:
+                self._next_at = 0
             self._leave_lookup()
         self._waiting = [each for each in self._name.targets() if each not in self._tried]
 
     def _begin(self, target: Target) -> None:
         self._tried.append(target)
         self._next_at = time.monotonic() + HEAD_START
+
         connecting = None
         try:
             connecting = socket.socket(target.family, socket.SOCK_STREAM)
@@ -166,6 +173,7 @@ class Dial:
             if code := each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 self._fail(each, error_of(code))
                 continue
+
             target = self._pending.pop(each)
             if self._name is not None:
                 self._name.remember(target, self._tried[: self._tried.index(target)])
@@ -194,7 +202,7 @@ def _check_owner(connected: socket.socket, owner: int) -> None:
 def connect(
     address: str, timeout: float, check: Callable[[], None] = lambda: None
 ) -> socket.socket:
-    """Return a blocking socket that is connected to `address`; errors as from `Dial.advance`.
+    """Return a blocking socket that is connected to `address`. Raises what `Dial.advance` does.
 
     `check` is called many times a second, and may end the wait with an exception.
     """

@@ -87,6 +87,7 @@ class HostName:
         families: dict[int, list[Target]] = {}
         for target in sorted(self._known, key=lambda each: each.family != preferred):
             families.setdefault(target.family, []).append(target)
+
         interleaved = filter(None, chain.from_iterable(zip_longest(*families.values())))
         ranks = {target: rank for rank, target in enumerate(self._demoted, 1)}
         return sorted(interleaved, key=lambda each: (each in self._failed, ranks.get(each, 0)))
@@ -128,6 +129,7 @@ class HostName:
             self._known = tuple(dict.fromkeys(Target(each[0], each[4]) for each in records))
         except Exception as error:  # also ValueError: a member has sent an impossible name
             lookup.error = error.with_traceback(None)
+
         self.is_stale = lookup.error is not None
         self.is_slow = time.monotonic() > lookup.began + GRACE
         lookup.is_done = True
@@ -156,11 +158,13 @@ def resolves_to(address: str, connected: socket.socket) -> bool:
     """Whether `address` still resolves to the peer of a socket; waits for at most `GRACE`."""
     if literal(address):
         return True
-    name, is_done = name_of(address), threading.Event()
+    name = name_of(address)
+    is_done = threading.Event()
     lookup = name.look_up()
     if not name.is_slow:
         lookup.waiters.append(is_done.set)
         is_done.wait(0 if lookup.is_done else lookup.began + GRACE - time.monotonic())
+
     with suppress(OSError):
         return connected.getpeername()[:2] in [each.sockaddr[:2] for each in name.targets()]
     return False
@@ -169,11 +173,13 @@ def resolves_to(address: str, connected: socket.socket) -> bool:
 def resolve(address: str) -> list[Target]:
     """Return the addresses of `host:port`, however long the name servers take.
 
-    If they fail, these are the last known ones. `ConnectionLost` if there are none.
+    If they fail, these are the last known ones. Raises `ConnectionLost` if there are none.
     """
     if numeric := literal(address):
         return list(numeric)
-    name, lookup = name_of(address), Lookup()
+
+    name = name_of(address)
+    lookup = Lookup()
     name.query(lookup)
     if targets := name.targets():
         return targets
@@ -181,7 +187,10 @@ def resolve(address: str) -> list[Target]:
 
 
 def unreachable(error: Exception | None, address: str) -> ConnectionLost:
-    """Return the error for a failed attempt to connect; `error` None: the name has no address."""
+    """Return the error for a failed attempt to connect.
+
+    If `error` is None, the name has no address.
+    """
     reason = getattr(error, "strerror", None) or error or "the host name has no address"
     if is_stale(address) and name_of(address).targets():
         reason = f"{reason} (at its last known address: the host name does not resolve)"

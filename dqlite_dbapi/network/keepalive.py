@@ -24,10 +24,14 @@ from dqlite_dbapi.options import Options
 #: that, and an election may have to follow.
 BETWEEN_MEMBERS = 0.5
 _IS_LINUX = sys.platform == "linux"
-_MAX_SECONDS, _MAX_PROBES = 32767, 127  # Linux refuses more
+#: Linux refuses higher values.
+_MAX_SECONDS = 32767
+_MAX_PROBES = 127
 #: TCP_RTO_MAX_MS (Linux 6.15) limits the pause between two retransmissions, and between two probes
 #: of a peer that does not read. Without it, the pauses double up to two minutes.
-_RTO_MAX, _MIN_PAUSE, _MAX_PAUSE = 44, 2, 120
+_RTO_MAX = 44
+_MIN_PAUSE = 2  # seconds
+_MAX_PAUSE = 120
 #: Of `struct tcp_info`: unanswered retransmissions and probes; ms since data, and an ACK, came.
 _INFO = struct.Struct("2xBB48xII")
 _UNANSWERED = 2  # the answer to a single packet may be on its way
@@ -45,12 +49,14 @@ def socket_options(limit: float, idle: float | None = None) -> tuple[tuple[int, 
         first = max(int(min(idle or limit / 4 or Options.keepalive, _MAX_SECONDS)), 1)
         interval = max(first // 3, ceil(min(limit / _MAX_PROBES, _MAX_SECONDS)), 1)
         count = min(max(ceil((limit - first) / interval), 3), _MAX_PROBES)
+
         # macOS calls TCP_KEEPIDLE TCP_KEEPALIVE.
         wanted = {"KEEPIDLE": first, "KEEPALIVE": first, "KEEPINTVL": interval, "KEEPCNT": count}
         for name, value in wanted.items():
             if hasattr(socket, f"TCP_{name}"):
                 options.append((socket.IPPROTO_TCP, getattr(socket, f"TCP_{name}"), value))
         options.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1))
+
     if limit and _IS_LINUX:
         pause = min(max(limit / 4, _MIN_PAUSE), _MAX_PAUSE)
         options.append((socket.IPPROTO_TCP, _RTO_MAX, int(pause * 1000)))
