@@ -33,7 +33,7 @@ class Losses:
         self._count = 0
 
     def allow(self, error: Error) -> bool:
-        """Record why an attempt failed; False if no member should be given the work again."""
+        """Record why an attempt failed. Returns False if no member should get the work again."""
         is_silent = isinstance(error, (ConnectionLost, Timeout)) and error.code is None
         self._count += error._losses or (is_silent and not isinstance(error, NotLeader))
         return self._count < _MAX_LOSSES
@@ -76,17 +76,19 @@ class Retries:
         return self._conflicts >= (1 if self.is_last else _MAX_CONFLICTS)
 
     def pause(self, error: Error, *, is_harmless: bool = False) -> float | None:
-        """Return the seconds to wait before the next attempt; None to raise `error` instead.
+        """Return the seconds to wait before the next attempt, or None to raise `error` instead.
 
         `is_harmless`: whether the work may be applied twice, so that its outcome may be unknown.
         """
         self.failures += 1
         self._conflicts += isinstance(error, BusySnapshot)
+
         is_repeatable = error.is_retryable or (is_harmless and error.is_ambiguous)
         if not (self.losses.allow(error) and is_repeatable):
             return None
         if self._max_retries is not None and self.failures > self._max_retries:
             return None
+
         seconds = next(self._pauses)
         return seconds if self._clock() + seconds < self.deadline else None
 

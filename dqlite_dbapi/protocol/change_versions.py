@@ -33,4 +33,5 @@ class SeenChanges:
             self.index = index
         self.leader = (leader, now)
         if version.schema_version != self._schema_version:
+            # One statement, since other threads read these without a lock.
             self.tables, self._schema_version = {}, version.schema_version

@@ -33,7 +33,7 @@ class LargeCommit(NamedTuple):
 
 
 def in_progress(session: Session) -> Flow[tuple[LargeCommit, ...]]:
-    """Return the member's running large COMMITs; none if it is too old to report them."""
+    """Return the member's running large COMMITs, or none if it is too old to report them."""
     try:
         listed = json.loads((yield from read_value(session, _COMMITS)))
         return tuple(

@@ -41,7 +41,7 @@ class Concurrency(NamedTuple):
 
 
 def read(session: Session) -> Flow[Concurrency | None]:
-    """Return the member's counters; None if it does not support concurrent transactions."""
+    """Return the member's counters, or None if it does not support concurrent transactions."""
     what = "counts of concurrent transactions"
     counters = yield from read_counters(session, _COUNTS, Concurrency._fields, what)
     return None if counters is None else Concurrency(*counters)

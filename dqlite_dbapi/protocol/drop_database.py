@@ -38,6 +38,7 @@ def lock(session: Session, database: str, timeout: float, *, force: bool) -> Flo
     is_ours = yield from _is_ours(session)
     if force and is_ours:
         yield from _disconnect(session, database)
+
     opening = encode(Request.OPEN, database, max(1, min(int(timeout * 1000), 2**31 - 1)), "")
     try:
         yield from session.call(opening, int(Response.DB))
@@ -45,10 +46,12 @@ def lock(session: Session, database: str, timeout: float, *, force: bool) -> Flo
         if error.code != TOO_MANY_DATABASES:  # which only a new name gets
             raise
         return False
+
     if is_ours:
         ((session.description,),) = (yield from session.query(_DESCRIBE)).rows
         if _CAN_DROP not in session.description:
             raise _too_old(session)
+
     try:
         yield from session.call(_BEGIN)
     except Busy as error:

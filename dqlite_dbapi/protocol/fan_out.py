@@ -19,7 +19,9 @@ from dqlite_dbapi.protocol.session import Session
 T = TypeVar("T")
 Job = Callable[[Session], Flow[T]]
 
-_MIN_PAUSE, _MAX_PAUSE = 0.001, 0.05  #: seconds between two polls
+#: Seconds between two polls.
+_MIN_PAUSE = 0.001
+_MAX_PAUSE = 0.05
 _KEEP_ALIVE = 1.0  #: seconds
 _GRACE = 0.05  #: seconds for the other members, once enough have answered
 
@@ -77,8 +79,10 @@ class FanOut:
         pending = {at: each for at, each in self._members.items() if at not in self.errors}
         for member in pending.values():
             member.job = job
+
         results: dict[str, T] = {}
-        began, deadline = self._clock(), math.inf
+        began = self._clock()
+        deadline = math.inf
         while pending:
             yield poll_pause(self._clock() - began)
             for address, member in list(pending.items()):
@@ -87,6 +91,7 @@ class FanOut:
                 elif member.error or self._clock() > deadline:
                     self.errors[address] = member.error or Timeout("it is slower than the others")
                     del pending[address]
+
             if is_enough({*results}):
                 deadline = min(deadline, self._clock() + _GRACE)
         return results

@@ -39,7 +39,8 @@ def are_disjoint(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
     A member keeps its id and its address. Both count, since members that were numbered by hand have
     the same ids in every cluster. An empty list says nothing.
     """
-    one, other = ({(each.id, each.address) for each in members} for members in (some, others))
+    one = {(each.id, each.address) for each in some}
+    other = {(each.id, each.address) for each in others}
     return bool(one and other) and one.isdisjoint(other)
 
 
@@ -82,18 +83,21 @@ def greet_at(
         return greet(address, clock, timeout)
 
     def ask(seed: str) -> Flow[Sequence[ListedMember]]:
-        if members := (yield from greet(seed, clock, min(timeout, _SEED_TIMEOUT))).members:
-            return members
+        session = yield from greet(seed, clock, min(timeout, _SEED_TIMEOUT))
+        if session.members:
+            return session.members
         raise OperationalError("it lists no members", address=seed)
 
     if address in view.seeds:
         return (yield from greet(address, clock, timeout))
+
     if known := view.members:
         try:
             return (yield from attempt(known))
         except OperationalError as error:
             if error.message != OTHER_CLUSTER:  # else the cluster may have been restored since
                 raise
+
     outcome = yield Race(tuple(partial(ask, seed) for seed in view.seeds), len(view.seeds))
     return (yield from attempt(outcome.value or known))
 
@@ -115,6 +119,7 @@ def greet_member(
         session = yield from greet(target, clock, timeout)
         if target == address and not are_disjoint(members, session.members):
             return session
+
         # A new member may have an outdated list, which does not contain it yet.
         number = yield from membership.member_id(session)
         listed_at = [each.address for each in session.members if each.id == number]
@@ -126,6 +131,7 @@ def greet_member(
     aliases = [seed for seed in seeds if all(seed != each.address for each in members)]
     if not aliases:
         return (yield from attempt(address))
+
     attempts = tuple(partial(attempt, each) for each in (address, *aliases))
     outcome = yield Race(attempts, len(attempts))
     if not isinstance(outcome.value, Session):

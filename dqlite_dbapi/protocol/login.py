@@ -52,7 +52,10 @@ def pack(text: str) -> bytes:
 
 
 def unpack(data: bytes) -> str | None:
-    """Decode exactly one message of a login; None if more has to come, else ValueError."""
+    """Decode exactly one message of a login.
+
+    Returns None if more has to come. Raises `ValueError` if `data` is anything else.
+    """
     body = _body(data, Request.LOGIN)
     return None if body is None else body.rstrip(b"\0").decode()
 
@@ -76,12 +79,13 @@ def binding(certificate: bytes) -> tuple[str, bytes]:
 def derive(password: str, salt: bytes, iterations: int = ITERATIONS) -> bytes:
     """Return what members keep of a password: its StoredKey and its ServerKey, 32 bytes each.
 
-    `InterfaceError` for a password that SCRAM does not allow.
+    Raises `InterfaceError` for a password that SCRAM does not allow.
     """
     from stringprep import in_table_a1 as is_unassigned
 
     if any(map(is_unassigned, password)):  # scramp 1.4 accepts some that 1.5 refuses at the login
         raise _invalid_characters()
+
     scram = load_scram()
     try:
         keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, iterations, salt)
@@ -111,9 +115,9 @@ def log_in(
 ) -> Generator[bytes, bytes, None]:
     """Log in at the member that has shown `certificate`; a flow that only sends and receives.
 
-    `AuthenticationError` if the member refuses, or cannot prove that it knows the password.
-    `NoLeader` if it needs a leader to learn of the users.
-    `Timeout` if a message is incomplete while `is_late()`. Close the connection after any error.
+    Raises `AuthenticationError` if the member refuses, or cannot prove that it knows the password;
+    `NoLeader` if it needs a leader to learn of the users; and `Timeout` if a message is incomplete
+    while `is_late()`. Close the connection after any error.
     """
     hint = _MASKED_HINT if password == HIDDEN else _HINT
 
@@ -130,6 +134,7 @@ def log_in(
         client = scram.ScramClient([MECHANISM], user, password, binding(certificate))
     except scram.ScramException:
         raise _invalid_characters() from None
+
     try:
         challenge = yield from ask(client.get_client_first())
         match = _CHALLENGE.fullmatch(challenge)
@@ -162,6 +167,7 @@ def _read_response(data: bytes, user: str, address: str, hint: str) -> str | Non
         return unpack(data)
     if (body := _body(data, Response.FAILURE)) is None:
         return None
+
     code, reason = decode_failure(body)
     if (code, reason) == (LOGIN_LATER, NO_USERS_YET):
         raise NoLeader(reason, code=code, address=address)
@@ -210,10 +216,13 @@ def _caching_copy() -> Any:
 
 def _try_login(copy: Any, plain: Any) -> None:
     """Raise an error unless `copy` derives the keys that `plain` does, and logs in with them."""
-    name, bound, mechanism = "trial", binding(b""), plain.ScramMechanism(MECHANISM)
+    name = "trial"
+    bound = binding(b"")
+    mechanism = plain.ScramMechanism(MECHANISM)
     known = mechanism.make_auth_info(name, ITERATIONS)
     if copy.ScramMechanism(MECHANISM).make_auth_info(name, ITERATIONS, known[0]) != known:
         raise ValueError("the keys differ")
+
     server = mechanism.make_server(lambda _: known, bound)
     client = copy.ScramClient([MECHANISM], name, name, bound)
     server.set_client_first(client.get_client_first())

@@ -43,7 +43,8 @@ _MAX_TRANSFERS = 3
 
 def ask(session: Session, kind: Request, *values: Any) -> Flow[Any]:
     """Send one request and decode its answer; FAILURE is raised as its exception."""
-    return decode((yield from session.call(encode(kind, *values), _RESPONSE_TYPES[kind])))
+    frame = yield from session.call(encode(kind, *values), _RESPONSE_TYPES[kind])
+    return decode(frame)
 
 
 _RESPONSE_TYPES = {
@@ -123,7 +124,8 @@ PROFILE = "SELECT dqlite_profile()"
 FILES = "SELECT dqlite_files()"
 READ_CHUNK = "SELECT dqlite_part(?, ?)"
 #: The names to read before and after a copy, with the id of a lease as offset: see `begin_lease`.
-LEASE, DONE = "loan", ""
+LEASE = "loan"
+DONE = ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
 HOLD = "hold"
 #: Before the name of a file: the reader checks each page itself, so a withheld copy is sent, too.
@@ -134,18 +136,19 @@ _DISK_POLL = 0.005  #: seconds before asking again for data that the member is s
 #: more; what takes 25 ms is refused.
 _SIZES_BATCH = 10
 #: Maximum ages in ms: any, also an unknown one; any that the member knows.
-_ANY_AGE, _KNOWN_AGE = 2**64 - 1, 2**62
+_ANY_AGE = 2**64 - 1
+_KNOWN_AGE = 2**62
 
 
 def inspect(session: Session) -> Flow[Inspection]:
-    """`Inspection` of the member; `NotSupportedError` if another program hosts it."""
+    """Return the member's state. Raises `NotSupportedError` if another program hosts it."""
     ((number, age, entries, statements),) = yield from _read(session, _INSPECT)
     running = [RunningStatement(who, ms / 1000, sql) for who, ms, sql in json.loads(statements)]
     return Inspection(number % 2**64, None if age is None else age / 1000, entries, running)
 
 
 def member_id(session: Session) -> Flow[int | None]:
-    """Return the id of the member; None if another program hosts it."""
+    """Return the id of the member, or None if another program hosts it."""
     try:
         rows = yield from _read(session, _ID)
     except NotSupportedError:
@@ -161,7 +164,8 @@ def own_address(session: Session) -> Flow[str]:
     addresses = {each.id: each.address for each in session.members}
     if not addresses or session.address in addresses.values():
         return session.address
-    return addresses.get((yield from member_id(session)) or 0, session.address)
+    number = yield from member_id(session)
+    return addresses.get(number or 0, session.address)
 
 
 def is_leader(session: Session) -> Flow[bool]:
@@ -172,7 +176,7 @@ def is_leader(session: Session) -> Flow[bool]:
 def archive_age(session: Session) -> Flow[float | None]:
     """Return how many seconds the archive is behind; the member must be the leader.
 
-    None without an archive, and if the member is too old to report it.
+    Returns None without an archive, and if the member is too old to report it.
     """
     try:
         ((age,),) = yield from _read(session, _ARCHIVE)
@@ -188,7 +192,7 @@ def profile(session: Session) -> Flow[Any]:
 
 
 def usage(session: Session) -> Flow[Usage | None]:
-    """`Usage` of the member; None if it is too old to report it."""
+    """Return the member's `Usage`, or None if it is too old to report it."""
     try:
         return Usage(*json.loads((yield from read_value(session, _USAGE))))
     except Error:
@@ -196,7 +200,10 @@ def usage(session: Session) -> Flow[Usage | None]:
 
 
 def databases(session: Session) -> Flow[dict[str, int]]:
-    """Size in bytes of each database that the member has; `NotSupportedError` like `inspect`."""
+    """Return the size in bytes of each database that the member has.
+
+    Raises `NotSupportedError` if another program hosts the member.
+    """
     sizes: dict[str, int] = {}
     last = 0
     try:
@@ -205,6 +212,7 @@ def databases(session: Session) -> Flow[dict[str, int]]:
             last = batch[-1][0]
     except NotSupportedError:
         sizes = yield from _older_databases(session)
+
     hidden = {MEMBERS_DATABASE, USERS_DATABASE, FREE_PLACE}
     return {name: sizes[name] for name in sorted(sizes.keys() - hidden)}
 
@@ -215,12 +223,16 @@ def _older_databases(session: Session) -> Flow[dict[str, int]]:
     sizes: dict[str, int] = {}
     for start in range(0, len(known), _SIZES_BATCH):
         batch = json.dumps(known[start : start + _SIZES_BATCH])
-        sizes.update((name, size or 0) for name, size in (yield from _read(session, _SIZES, batch)))
+        rows = yield from _read(session, _SIZES, batch)
+        sizes.update((name, size or 0) for name, size in rows)
     return sizes
 
 
 def size(session: Session, database: str) -> Flow[int]:
-    """Size in bytes of a member's database, 0 without it; `NotSupportedError` like `inspect`."""
+    """Return the size in bytes of a member's database, or 0 if it has no such database.
+
+    Raises `NotSupportedError` if another program hosts the member.
+    """
     ((total,),) = yield from _read(session, _SIZE, database)
     return total or 0
 
@@ -229,7 +241,7 @@ def applied(session: Session, database: str) -> Flow[tuple[int, int]]:
     """Number of log entries that the leader has applied, and size in bytes of a database there.
 
     Everything that was acknowledged before this call is in these entries: a new leader answers with
-    `COPY_TOO_OLD` until it knows what was. `NotSupportedError` like `inspect`.
+    `COPY_TOO_OLD` until it knows what was. Raises `NotSupportedError` as `inspect` does.
     """
     ((entries, size),) = yield from _read(session, _APPLIED, database, age=_KNOWN_AGE)
     return entries, size or 0
@@ -247,7 +259,10 @@ def has_applied(session: Session, entries: int) -> Flow[bool]:
 
 
 def files(session: Session) -> Flow[dict[str, int]]:
-    """Name and size of the files of a member's base and log; `NotSupportedError` like `inspect`."""
+    """Return the name and size of each file of a member's base and log.
+
+    Raises `NotSupportedError` if another program hosts the member.
+    """
     ((listed,),) = yield from _read(session, FILES)
     return {name: size for name, size in json.loads(listed) if name}
 
@@ -261,7 +276,10 @@ def read_file(
     """
     if name != CHECKPOINT:
         return (yield from _read_chunks(session, name, start, end, write))
-    if content := (yield from _read_checkpoint(session))[start:]:
+
+    checkpoint = yield from _read_checkpoint(session)
+    content = checkpoint[start:]
+    if content:
         write(content)
     return start + len(content)
 
@@ -293,9 +311,11 @@ def _read_checkpoint(session: Session) -> Flow[bytes]:
         with suppress(ValueError):
             json.loads(b"".join(chunks))
             return chunks[0]
+
         # It is longer than a chunk, or damaged, or not there.
         yield from _read_chunks(session, CHECKPOINT, size, sys.maxsize, chunks.append)
-        if (content := b"".join(chunks)) == before or not content:
+        content = b"".join(chunks)
+        if content == before or not content:
             return content
         before = content
 
@@ -305,7 +325,7 @@ def _read_chunks(
 ) -> Flow[int]:
     while start < end:
         ((chunk,),) = yield from _read(session, READ_CHUNK, name, start)
-        if chunk == 0:
+        if chunk == 0:  # the member is still reading it from disk
             yield Sleep(_DISK_POLL)
             continue
         if not chunk:
@@ -348,7 +368,7 @@ def _read(
 
 
 def read_value(session: Session, sql: str, *values: str | int) -> Flow[Any]:
-    """Return the one value of a function that older members lack; `NotSupportedError` there."""
+    """Return the one value of a function. Raises `NotSupportedError` if the member lacks it."""
     try:
         ((value,),) = yield from _read(session, sql, *values)
     except Error as error:
@@ -362,9 +382,9 @@ def read_value(session: Session, sql: str, *values: str | int) -> Flow[Any]:
 def read_counters(
     session: Session, sql: str, fields: Sequence[str], what: str
 ) -> Flow[list[int] | None]:
-    """Return these fields of the JSON object that a function gives; None if the member lacks it.
+    """Return these fields of the JSON object that a function gives, or None if the member lacks it.
 
-    `ProtocolViolation`, which names `what`, for any other answer.
+    Raises `ProtocolViolation`, which names `what`, for any other answer.
     """
     try:
         counters = json.loads((yield from read_value(session, sql)))
@@ -393,7 +413,8 @@ def unknown(session: Session, database: str) -> OperationalError:
 def add(session: Session, member_id: int, address: str, role: Role = Role.VOTER) -> Flow[None]:
     """Make `address` a member of that role under `member_id`.
 
-    Nothing to do when it is one; `OperationalError` when id or address belong to another member.
+    Does nothing if it already is one. Raises `OperationalError` if the id or the address belongs to
+    another member.
     """
     for member in (yield from cluster(session)):
         if member.id == member_id and member.address == address:
@@ -406,6 +427,7 @@ def add(session: Session, member_id: int, address: str, role: Role = Role.VOTER)
                 f" {member.id} at {member.address}",
                 address=session.address,
             )
+
     yield from _change(session, encode(Request.ADD, member_id, address))
     yield from assign(session, member_id, role)
 
@@ -419,9 +441,12 @@ def assign(session: Session, member_id: int, role: Role) -> Flow[None]:
         try:
             yield from _change(session, encode(Request.ASSIGN, member_id, int(role)))
         except OperationalError as error:
+            if error.code != _REFUSED:
+                raise
+
             # Somebody else may have done it meanwhile.
-            is_refused = error.code == _REFUSED
-            if not is_refused or _by_id(member_id, (yield from cluster(session))).role != role:
+            members = yield from cluster(session)
+            if _by_id(member_id, members).role != role:
                 raise
 
 
@@ -445,6 +470,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
         raise OperationalError(
             "there is no other voter that could become the leader", address=session.address
         )
+
     if member_id:
         member = _by_id(member_id, members)
         if member.address == session.leader:
@@ -456,6 +482,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
                 address=session.address,
                 hint="assign it the role voter first",
             )
+
     for tries_left in reversed(range(_MAX_TRANSFERS)):
         try:
             yield from _change(session, encode_transfer(member_id, session.timeout))
@@ -495,7 +522,7 @@ def _change(session: Session, request: bytes) -> Flow[None]:
 
 
 def greet(session: Session) -> Flow[None]:
-    """Open a session without a database, if the member itself leads; else `NotLeader`."""
+    """Open a session without a database. Raises `NotLeader` unless the member itself leads."""
     yield from session.open(None)
     if not (yield from is_leader(session)):
         reason = (

@@ -41,7 +41,7 @@ class PageCache(NamedTuple):
 
 
 def read(session: Session) -> Flow[PageCache | None]:
-    """Return the member's cache statistics; None if it is too old to report them."""
+    """Return the member's cache statistics, or None if it is too old to report them."""
     what = "cache statistics"
     counters = yield from read_counters(session, _CACHE, PageCache._fields, what)
     return None if counters is None else PageCache(*counters)

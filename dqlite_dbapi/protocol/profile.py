@@ -154,6 +154,7 @@ def read(session: Session) -> Flow[Profile]:
     except (ValueError, TypeError, OverflowError, RecursionError):
         reason = "the member sent a profile that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None
+
     if settings and SQLITE not in settings:  # a member of an earlier release
         version = yield from _optional(session, membership.read_value(session, _SQLITE_VERSION))
         if version is not None:
@@ -162,7 +163,7 @@ def read(session: Session) -> Flow[Profile]:
 
 
 def _optional(session: Session, query: Flow[Any]) -> Flow[Any]:
-    """Return the result of a query; None if the member refuses it."""
+    """Return the result of a query, or None if the member refuses it."""
     try:
         return (yield from query)
     except Error:

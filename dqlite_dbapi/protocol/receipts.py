@@ -45,10 +45,12 @@ def ask(leader: Session, lost: Session, serial: int) -> Flow[Outcome]:
     """Return what `leader` knows of the request `serial` of the session `lost`."""
     if not leader.has_receipts:
         return Outcome(Status.UNKNOWN)
+
     request = frame(Request.OUTCOME, U64.pack(serial) + lost.enrolment)
     body = bytes((yield from leader.call(request)).body)
     if len(body) < _HEAD.size:
         raise ProtocolViolation(f"an outcome of {len(body)} bytes", address=leader.address)
+
     status, kind = _HEAD.unpack_from(body)
     kept = body[_HEAD.size :]
     return Outcome(status, frame(kind, kept) if kept and status == Status.APPLIED else b"")

@@ -33,13 +33,16 @@ from dqlite_dbapi.wire.requests import encode_sql
 _LEADER_DELAY = 0.05
 _ISOLATED_DELAY = 0.5
 #: Seconds for a greeting, and for a read, which takes a member 25 ms at most.
-_CONNECT_TIMEOUT, _READ_TIMEOUT = 2.0, 1.0
+_CONNECT_TIMEOUT = 2.0
+_READ_TIMEOUT = 1.0
 #: Seconds for which no member is asked after one gave this reason, and none could answer.
 _COOLDOWNS = {COPY_TOO_OLD: 1.0, LOGIN_REFUSED: 1.0, UNKNOWN_REQUEST: 60.0}
 #: Seconds for which a statement runs at the leader after a member has refused it, and the number of
 #: long statements that are remembered.
-_REFUSAL_TTL, _MAX_LONG = 60.0, 256
-_READ, _LONG_READ = int(Request.READ), int(Request.LONG_READ)
+_REFUSAL_TTL = 60.0
+_MAX_LONG = 256
+_READ = int(Request.READ)
+_LONG_READ = int(Request.LONG_READ)
 _NO_LIMIT = 2**64 - 1
 
 
@@ -69,8 +72,8 @@ class NearestMember:
     def find(self, deadline: float) -> Flow[Session]:
         """Return a session with the first to answer.
 
-        If none does, `OperationalError` if a member said that it lacks the database, the error
-        of a refused login or certificate, else `NoLeader`.
+        If none does, this raises `OperationalError` if a member said that it lacks the database,
+        else the error of a refused login or certificate, else `NoLeader`.
         """
         candidates = [each for each in self._view.candidates() if each not in self.errors]
         greetings = tuple(partial(self._compete, each, deadline) for each in candidates)
@@ -86,6 +89,7 @@ class NearestMember:
         session = yield from greet(address, self._clock, min(remaining, _CONNECT_TIMEOUT))
         if are_disjoint(self._view.members, session.members):
             raise NotLeader(OTHER_CLUSTER, address=address)
+
         if leads := (yield from is_leader(session)):
             self._view.learn(session)
         if not session.leader:
@@ -133,13 +137,15 @@ class ReplicaSession:
         *,
         is_typed: bool = False,
     ) -> Flow[RowChunk | None]:
-        """Run one SELECT; None if it has to run at the leader. Its errors are raised.
+        """Run one SELECT. Returns None if it has to run at the leader. Its errors are raised.
 
         `is_typed`: each row ends with the type codes of its values.
         """
-        schema, text = int(len(values) > MAX_NARROW_PARAMS), statement.encoded
+        schema = int(len(values) > MAX_NARROW_PARAMS)
+        text = statement.encoded
         if self._clock() < max(self._retry_at, self._long.get(text, 0.0)):
             return None
+
         age = _NO_LIMIT if math.isinf(freshness.age) else int(freshness.age * 1000)
         start = U64.pack(age) + U64.pack(freshness.entries) + self._database
         nearest = NearestMember(self._view, self._clock)
@@ -153,12 +159,14 @@ class ReplicaSession:
                 pause = min((_COOLDOWNS[each] for each in _COOLDOWNS if each in codes), default=0.0)
                 self._retry_at = self._clock() + pause
                 return None
+
             is_long = text in self._long
             kind = _LONG_READ if is_long else _READ
             remaining = max(deadline - self._clock(), 0.01)
             session.timeout = remaining if is_long else min(remaining, _READ_TIMEOUT)
             yield Limit(session.timeout)
             message = encode_sql(kind, text, values, schema, start=start)
+
             try:
                 return (yield from session.query(message, is_typed=is_typed))
             except Error as error:
@@ -166,10 +174,12 @@ class ReplicaSession:
                 if is_refused or (is_long and error.code == UNKNOWN_REQUEST):
                     if len(self._long) >= _MAX_LONG:
                         self._long.clear()
+                    # A refused READ is repeated as a LONG_READ, and only then left to the leader.
                     self._long[text] = self._clock() + _REFUSAL_TTL if is_long else 0.0
                     if is_long:
                         return None
                     continue
+
                 can_try_other = error.code in (COPY_TOO_OLD, NOT_FOUND, UNKNOWN_REQUEST)
                 is_final = (
                     isinstance(error, (Interrupted, MemberCrashed)) or self._clock() >= deadline

@@ -131,7 +131,9 @@ def addition(name: str, password: str, role: str, databases: Iterable[str] | Non
             f"{name[:80]!r} cannot be the name of a user",
             hint="use 1 to 63 of a-z, 0-9, '_', '.' and '-', and do not begin with dqlite-",
         )
-    names, salt = "[]" if databases is None else _encode_databases(databases, role), os.urandom(16)
+
+    names = "[]" if databases is None else _encode_databases(databases, role)
+    salt = os.urandom(16)
     keys = login.derive(password, salt, login.ITERATIONS).hex()
     new = Row(name, _check_role(role), names, salt.hex(), login.ITERATIONS, keys, None)
 
@@ -170,7 +172,8 @@ def end_of_rotation(name: str, *, undo: bool) -> Edit:
         row = _existing(name, stored)
         if undo and row.old_keys is None and not is_repeated:
             raise OperationalError(f"the user {name!r} has no previous password any more")
-        return row._replace(keys=(undo and row.old_keys) or row.keys, old_keys=None)
+        keys = row.old_keys if undo and row.old_keys else row.keys
+        return row._replace(keys=keys, old_keys=None)
 
     return edit
 
@@ -231,6 +234,7 @@ def read(session: Session) -> Flow[list[User]]:
     yield from _open(session)
     if not (yield from _select(session, "SELECT 1 FROM sqlite_schema WHERE name = 'user'")):
         return []
+
     sql = (
         "SELECT name, role, iif(role = 'operator', '[]', databases), old_keys NOT NULL"
         " FROM user ORDER BY name"
@@ -245,7 +249,8 @@ class Change:
     """One change of a user. `apply` may be repeated at the next leader, also after its COMMIT."""
 
     def __init__(self, name: str, edit: Edit) -> None:
-        self._name, self._edit = name, edit
+        self._name = name
+        self._edit = edit
         self.may_be_applied = False  #: whether a COMMIT was sent
 
     def apply(self, session: Session) -> Flow[int]:
@@ -254,6 +259,7 @@ class Change:
         yield from _open(session)
         for sql in ("BEGIN IMMEDIATE", *_TABLES):
             yield from _execute(session, sql)
+
         stored = [Row(*each) for each in (yield from _select(session, _SELECT, self._name))]
         row = self._edit(stored[0] if stored else None, self.may_be_applied)
         if row is None:
@@ -266,6 +272,7 @@ class Change:
                 address=session.address,
                 hint="start all members with --secret-file first",
             )
+
         yield from _execute(session, _FIRST_REVISION, os.urandom(32).hex())
         yield from _execute(session, _NEXT_REVISION)
         ((revision,),) = yield from _select(session, "SELECT number FROM revision")
@@ -299,8 +306,10 @@ def await_revision(
             # The change may have ended this very connection, also in the middle of its greeting.
             if has_failed:
                 return error.message
-            session, has_failed = None, True
+            session = None
+            has_failed = True
             continue
+
         if report.users_revision is None:
             return "it has no secret" if report.access else _OLDER
         if report.users_revision >= revision:

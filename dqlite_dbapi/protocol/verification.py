@@ -35,7 +35,8 @@ _DAMAGED = "it has damaged pages that it could not repair yet (see dqlite-py clu
 _ANSWER_TIMEOUT = 2.0  #: seconds
 _ENTRY_TIMEOUT = 0.2  #: seconds for the writers to reach the chosen entry, at first
 #: Seconds after which a member is behind: without a new entry, and in any case.
-_LAG_TIMEOUT, _MAX_LAG = 3.0, 30.0
+_LAG_TIMEOUT = 3.0
+_MAX_LAG = 30.0
 _MAX_NAMED = 5  #: databases in a sentence
 
 
@@ -96,7 +97,8 @@ def name_databases(names: Iterable[str]) -> str:
     """Return for example `database 'app'`, or `databases 'a', 'b'`."""
     listed = list(names)
     more = f" and {len(listed) - _MAX_NAMED:,} more" if len(listed) > _MAX_NAMED else ""
-    return f"database{'s' * (len(listed) > 1)} {', '.join(map(repr, listed[:_MAX_NAMED]))}{more}"
+    noun = "databases" if len(listed) > 1 else "database"
+    return f"{noun} {', '.join(map(repr, listed[:_MAX_NAMED]))}{more}"
 
 
 def is_majority(addresses: Iterable[str], voters: Collection[str]) -> bool:
@@ -124,6 +126,7 @@ def judge(
             groups.setdefault(own.get(name), []).append(address)
         if len(groups) == 1:
             continue
+
         agreed = [
             group
             for group in groups.values()
@@ -134,6 +137,7 @@ def judge(
         for address in checksums:
             if agreed and address not in agreed[0]:
                 differing.setdefault(address, []).append(name)
+
     named = {address: tuple(names) for address, names in differing.items()}
     return Verification(entry, tuple(checksums), skipped, named, undecided)
 
@@ -180,7 +184,8 @@ class Comparison:
         `majority_with`: skip slow members once the one at this address and a majority answer.
         `seeds`: as for `greet_member`.
         """
-        self._members, self._seeds = members, seeds
+        self._members = members
+        self._seeds = seeds
         self._voters = [each.address for each in members if each.role == Role.VOTER]
         addresses = [each.address for each in members if each.role != Role.SPARE]
         self._fan_out = FanOut(addresses, self._connect, partial(_checked, self._state), clock)
@@ -193,11 +198,14 @@ class Comparison:
         self._quick = quick
 
     def run(self, scrub: Scrub = NO_SCRUB) -> Flow[Verification]:
-        """Compare the copies; `Timeout` if that takes too long."""
+        """Compare the copies. Raises `Timeout` if that takes too long."""
         return (yield from self._fan_out.run(self._verify(scrub)))
 
     def checksums(self) -> Flow[tuple[int, Checksums]]:
-        """Return an entry, and the checksums of all databases at it; `Error` if none answers."""
+        """Return an entry, and the checksums of all databases at it.
+
+        Raises `Error` if no member answers.
+        """
         entry, checksums = yield from self._fan_out.run(self._at_one_entry(lists_all=True))
         if not checksums:
             address, reason = next(iter(self._skipped().items()))
@@ -208,6 +216,7 @@ class Comparison:
         is_checked = yield from self._ask(partial(self._scrub, scrub=scrub))
         entry, checksums = yield from self._at_one_entry(lists_all=False)
         profiles = (yield from self._ask(profile.read)) if any(checksums.values()) else {}
+
         skipped = self._skipped()
         compared = {each: checksums[each] for each in sorted(checksums.keys() - skipped)}
         return replace(
@@ -217,19 +226,24 @@ class Comparison:
         )
 
     def _at_one_entry(self, *, lists_all: bool) -> Flow[tuple[int, Checksums]]:
-        margin, wait = 0, _ENTRY_TIMEOUT
+        margin = 0
+        wait = _ENTRY_TIMEOUT
         yield from self._ask(self._state)  # so that a silent member does not age the next answers
         while True:
             last = yield from self._announce(0)
             entry = last + margin
             applied = yield from self._announce(entry)
             self._is_reached = applied == entry
+
             if applied > entry:
                 margin = 2 * (applied - last)
-            elif (checksums := (yield from self._collect(entry, wait, lists_all))) is not None:
-                return entry, checksums
-            elif not self._is_reached:  # the writers have paused, or slowed down
-                margin, wait = 0, 2 * wait
+            else:
+                checksums = yield from self._collect(entry, wait, lists_all)
+                if checksums is not None:
+                    return entry, checksums
+                if not self._is_reached:  # the writers have paused, or slowed down
+                    margin = 0
+                    wait *= 2
             self._check_time()
 
     def _announce(self, entry: int) -> Flow[int]:
@@ -240,13 +254,14 @@ class Comparison:
     def _collect(self, entry: int, wait: float, lists_all: bool) -> Flow[Checksums | None]:
         """Return the databases' checksums at `entry`, if `lists_all` or if the totals differ.
 
-        None if a member has none, or if the entry is not reached within `wait` seconds.
+        Returns None if a member has none, or if the entry is not reached within `wait` seconds.
         """
         totals = yield from self._ask(partial(self._total, entry=entry, wait=wait))
         if None in totals.values():
             return None
         if not lists_all and len(set(totals.values())) <= 1:
             return {address: {} for address in totals}
+
         lists = yield from self._ask(self._databases)
         checksums = {address: each for address, each in lists.items() if each is not None}
         return checksums if len(checksums) == len(lists) else None
@@ -275,18 +290,23 @@ class Comparison:
         return greet_member(address, self._members, self._seeds, self._clock, _ANSWER_TIMEOUT)
 
     def _scrub(self, session: Session, scrub: Scrub) -> Flow[bool]:
-        """Return whether the member has done what `scrub` asks of it; `Error` if it is damaged."""
+        """Return whether the member has done what `scrub` asks of it.
+
+        Raises `Error` if it has damaged pages.
+        """
         began = self._clock()
         is_asked = (yield from membership.own_address(session)) in scrub.addresses
         try:
             text = yield from membership.read_value(session, _SCRUB, int(is_asked))
         except NotSupportedError:
             return not is_asked
+
         wanted, done, is_damaged = json.loads(text)
         while is_asked and done < wanted and self._clock() < began + scrub.timeout:
             yield poll_pause(self._clock() - began)
             text = yield from membership.read_value(session, _SCRUB, 0)
             _, done, is_damaged = json.loads(text)
+
         if is_damaged:
             raise Error(_DAMAGED, address=session.address)
         return not is_asked or bool(done >= wanted)
@@ -302,10 +322,11 @@ class Comparison:
         return _State(**json.loads(text))
 
     def _total(self, session: Session, entry: int, wait: float) -> Flow[str | None]:
-        """Wait for the checksum of all databases; None as for `_collect`."""
+        """Wait for the checksum of all databases. Returns None in the same cases as `_collect`."""
         applied = -1
         began = moved_at = self._clock()
         deadline = began + wait + min(_MAX_LAG, (self._deadline - began) / 2)
+
         while True:
             progress = yield from self._state(session)
             if progress.state == "passed" or progress.entry != entry:
@@ -314,11 +335,13 @@ class Comparison:
                 self._is_reached = True
             if progress.state == "done":
                 return str(progress.checksum)
+
             self._check_time()
             if progress.state == "waiting":
                 now = self._clock()
                 if progress.applied != applied or not self._is_reached:
-                    applied, moved_at = progress.applied, now
+                    applied = progress.applied
+                    moved_at = now
                 if not self._is_reached and now > began + wait:
                     return None
                 if now > min(moved_at + _LAG_TIMEOUT, deadline):

@@ -12,10 +12,12 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import without_values
 
 _CAPABILITY = '"writers": true'  #: in the description of a member
-_ALL, _OF_ONE = "SELECT dqlite_writers()", "SELECT dqlite_writers(?)"
+_ALL = "SELECT dqlite_writers()"
+_OF_ONE = "SELECT dqlite_writers(?)"
 _TERMINATE = "SELECT dqlite_terminate(?)"
 _TURNS = "SELECT dqlite_turns(?)"
-_PAUSE, _MIN_AGE = 0.02, 0.1  # seconds
+_PAUSE = 0.02  # seconds
+_MIN_AGE = 0.1  # seconds
 _TURNS_HINT = (
     "writers with begin=concurrent take turns after a conflict over automatic keys or times; if"
     " those may commit in any order, set ordered_keys=false for all of these writers, else shorten"
@@ -61,10 +63,11 @@ class WriteLock(NamedTuple):
 def holders(session: Session, database: str | None = None) -> Flow[list[WriteLock]]:
     """The 100 oldest locks at the asked member, or that of one database.
 
-    `NotSupportedError` if another program or an older version hosts the member.
+    Raises `NotSupportedError` if another program or an older version hosts the member.
     """
     query = (_ALL,) if database is None else (_OF_ONE, database)
-    return [_lock_of(each) for each in json.loads((yield from read_value(session, *query)))]
+    listed = yield from read_value(session, *query)
+    return [_lock_of(each) for each in json.loads(listed)]
 
 
 def _lock_of(holder: dict[str, Any]) -> WriteLock:
@@ -105,13 +108,18 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:
-    """Close a client's connection, and wait until it has no write lock; whether there was one."""
+    """Close a client's connection, and wait until it has no write lock.
+
+    Returns False if there is no such connection.
+    """
     if not (0 <= number < 2**63 and (yield from read_value(session, _TERMINATE, number))):
         return False
+
     for _ in range(int(min(session.timeout, 86400) / _PAUSE) + 1):
         if all(lock.session != number for lock in (yield from holders(session))):
             return True
         yield Sleep(_PAUSE)
+
     raise Busy(
         f"session {number} is disconnected, but still holds its write lock",
         address=session.address,

@@ -26,7 +26,9 @@ from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 #: Logins at a time. The window grows while they take at most `_SLOWDOWN` times as long as the
 #: member's fastest one, as on a distant link, and shrinks otherwise.
-MIN_WINDOW, INITIAL_WINDOW, MAX_WINDOW = 2, 4, 64
+MIN_WINDOW = 2
+INITIAL_WINDOW = 4
+MAX_WINDOW = 64
 _SLOWDOWN = 1.5
 #: Seconds that a lease outlasts its step. On a busy machine, overtaking too soon adds to the load.
 GRACE = 3.0
@@ -100,6 +102,7 @@ class Ticket:
         """Take the last place in the group's queue, if there is a group. Always call `leave`."""
         if group is None:
             return
+
         waiter: Waiter = yield GetWaiter()
         notice_fork()
         key = group.key, waiter.scheduler
@@ -107,7 +110,10 @@ class Ticket:
         threads = (other.thread for each in queue.tickets[:] if (other := each._waiter))
         if waiter.thread is not None and waiter.thread in threads:
             return  # a signal handler would wait for the call that it has interrupted
-        self.queue, self._group, self._waiter = queue, group, waiter
+
+        self.queue = queue
+        self._group = group
+        self._waiter = waiter  # last: from here on, `leave` uses the other two
         self.renew(_POLL)
         queue.tickets.append(self)
         queue.pending.append(self)
@@ -116,10 +122,14 @@ class Ticket:
         """Give up the place; may be called again."""
         if self._waiter is None:
             return
-        queue, self._waiter, self._dependents = self.queue, None, []
+
+        queue = self.queue
+        self._dependents = []
+        self._waiter = None
         has_searched = self in queue.searchers
         for tickets in (queue.searchers, queue.pending, queue.tickets):
             _discard(tickets, self)
+
         if not queue.tickets:
             queue.explain = None
             if _queues.get(queue.key) is queue:
@@ -145,17 +155,18 @@ class Ticket:
     def wait(self, deadline: float, needs_search: Callable[[], bool]) -> Flow[bool]:
         """Wait until this connection may go on, as the searcher if it `needs_search()`.
 
-        False at `deadline`. Raises the error of another's search, if its own would fail alike.
+        Returns False at `deadline`. Raises the error of another's search, if its own would fail
+        alike.
         """
         if self._waiter is not None and self not in self.queue.pending:
             self.queue.pending.insert(0, self)  # its attempt has failed
+
         self._waiting_since = self._clock()
         try:
             while not self._may_proceed(needs_search):
                 is_next = self._is_next_in_line()
-                yield Wait(
-                    min(_ANSWER_POLL if is_next else _POLL, max(deadline - self._clock(), 0))
-                )
+                interval = _ANSWER_POLL if is_next else _POLL
+                yield Wait(min(interval, max(deadline - self._clock(), 0)))
                 if is_next:
                     self._widen_if_answered()
                 if self._failure is None and self._clock() >= deadline:
@@ -187,8 +198,10 @@ class Ticket:
             if group.credentials == self._group.credentials:
                 raise copy.copy(error)
             self.leave()  # so that many refused connections do not search one after the other
+
         if self._waiter is None:
             return True
+
         self.renew(_POLL)
         if self._searcher() is not None:
             return False
@@ -203,7 +216,7 @@ class Ticket:
         return self._waiter is None or self in self.queue.searchers
 
     def begin_search(self) -> bool:
-        """Become the searcher; False if there is another one."""
+        """Become the searcher. Returns False if there is another one."""
         self.renew(_POLL)
         self.queue.searchers.append(self)
         if self._searcher() is not self:

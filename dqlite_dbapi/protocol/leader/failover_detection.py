@@ -21,7 +21,8 @@ from dqlite_dbapi.wire.constants import Role
 
 #: Seconds for a member to say who leads. A follower at which all clients log in at once gets a
 #: tenth of the call's time, up to the maximum.
-_TIMEOUT, _MAX_TIMEOUT = 0.3, 3.0
+_TIMEOUT = 0.3
+_MAX_TIMEOUT = 3.0
 _MAX_AGE = 0.2  # seconds for which the result "no successor" is used
 
 
@@ -45,16 +46,21 @@ class SuccessorSearch:
         clock: Callable[[], float],
         group: Group | None = None,
     ) -> None:
-        self._silent, self._view, self._clock = session, view, clock
+        self._silent = session
+        self._view = view
+        self._clock = clock
         self._max_timeout = _MAX_TIMEOUT if group and group.is_secured else _TIMEOUT
         self._group = Group((group.key, session.address)) if group else None
         self._result = _results.setdefault(self._group, _Result()) if group else _Result()
 
     def check(self) -> Flow[None]:
         """Raise `ConnectionLost` if the member hangs, and another one leads."""
-        result, began, ticket = self._result, self._clock(), Ticket(self._clock)
+        result = self._result
+        began = self._clock()
+        ticket = Ticket(self._clock)
         timeout = min(max(self._silent.timeout / 10, _TIMEOUT), self._max_timeout)
         total = 3 * timeout  # two followers, and the silent member
+
         try:
             yield from ticket.join(self._group)
             if not (yield from ticket.wait(began + total, lambda: result.expires < began)):
@@ -66,21 +72,26 @@ class SuccessorSearch:
                 result.expires = self._clock() + (SILENCE if result.successor else _MAX_AGE)
         finally:
             ticket.leave()
+
         if successor := result.successor:
             reason = f"the member does not answer, and {successor} is the leader now"
             raise ConnectionLost(reason, address=self._silent.address)
 
     def _find(self, timeout: float) -> Flow[str]:
         """Return the address of the successor, or ""."""
-        silent, view = self._silent, self._view
+        silent = self._silent
+        view = self._view
         voters = {each.address for each in view.members if each.role == Role.VOTER}
         others = [each for each in view.candidates() if each in voters and each != silent.leader]
         seeds = [each for each in view.seeds if each != silent.address]
+
         while others:
             address = others.pop(0)
             greeting = greet_member(address, view.members, seeds, self._clock, timeout)
-            if (session := (yield from self._if_answered(address, greeting))) is None:
+            session = yield from self._if_answered(address, greeting)
+            if session is None:
                 continue
+
             if session.leader == silent.leader:  # a follower hears from it several times a second
                 break
             if session.leader == address:
@@ -90,11 +101,13 @@ class SuccessorSearch:
                 view.forget(silent.address, is_slow=True)
                 view.prefer(session.address)
                 return address
+
+            # Ask the leader that this member names next.
             others.sort(key=session.leader.__ne__)
         return ""
 
     def _if_answered(self, address: str, greeting: Flow[Session]) -> Flow[Session | None]:
-        """Return the session of `greeting`; None if the member at `address` does not answer."""
+        """Return the session of `greeting`, or None if the member at `address` does not answer."""
         try:
             return (yield from greeting)
         except Error as error:

@@ -20,7 +20,8 @@ from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
 #: Seconds for which the other addresses may take longer than the leader did, and the overall limit.
-GRACE, MAX_WAIT = 0.1, 0.5
+GRACE = 0.1
+MAX_WAIT = 0.5
 _MAX_ASKED = 32  # addresses that are asked at a time
 
 
@@ -32,21 +33,25 @@ def require_one_cluster(
     `elapsed`: seconds that it took to open the session with the leader.
     """
     timeout = min(elapsed + GRACE, MAX_WAIT)
-    asked, addresses = {leader.address}, view.candidates()
+    asked = {leader.address}
+    addresses = view.candidates()
     trusted = TrustedMembers(view.seeds, view.members)
     listed = {member.address for member in leader.members}
     foreign: dict[Session, bool] = {}  # whether each one leads
+
     # The second round is for the members that the foreign ones list: their leader is among them.
     for _ in range(2):
         fresh = [each for each in dict.fromkeys(addresses) if each not in asked][:_MAX_ASKED]
         if not fresh:
             return
+
         asked.update(fresh)
         answers = yield SideFlow(_greet_all(fresh, timeout, clock))
         for each in sorted(answers, key=lambda s: s.address not in view.seeds):  # seeds first
             is_trusted = trusted.accept(each.address, each.members)
             if is_trusted and are_disjoint(leader.members, each.members):
                 foreign[each] = answers[each]
+
         outside = [each for each in foreign if each.address not in listed]  # no new members
         for each, leads in foreign.items():
             if leads or _has_majority(each.members, outside):
@@ -88,12 +93,15 @@ def _has_majority(members: tuple[ListedMember, ...], answers: Sequence[Session])
     return 2 * len(voters & agree) > len(voters)
 
 
+def _describe_cluster(session: Session) -> str:
+    members = ", ".join(member.address for member in session.members)
+    leader = f"leader {session.leader}" if session.leader else "no leader"
+    return f"{members} ({leader})"
+
+
 def _conflict(first: Session, second: Session) -> ClusterConflict:
-    one, other = (
-        ", ".join(member.address for member in each.members)
-        + (f" (leader {each.leader})" if each.leader else " (no leader)")
-        for each in (first, second)
-    )
+    one = _describe_cluster(first)
+    other = _describe_cluster(second)
     return ClusterConflict(
         f"the addresses belong to two clusters: one has the members {one}, the other {other}",
         hint="give the addresses of one cluster only, or stop the members of the other one",

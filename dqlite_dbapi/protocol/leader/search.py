@@ -67,7 +67,8 @@ _FINAL = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES, PERMISSION_DENIED, NOT_AUTHO
 #: After a member has refused the client, the others have this many seconds to let it in.
 REFUSAL_GRACE = 1.0
 #: Seconds for which members that may lag are asked again after a refused login, and the pause.
-SYNC_GRACE, _LOGIN_PAUSE = 3.0, 0.5
+SYNC_GRACE = 3.0
+_LOGIN_PAUSE = 0.5
 _REFUSALS = AuthenticationError, CertificateError
 _POLL_INTERVAL = 0.01  # seconds between checks of the other members' answers
 #: A connection to an address that is not a member's own is kept for as long as the search had
@@ -113,7 +114,8 @@ class LeaderSearch:
         has_moved: Callable[[], bool] = lambda: False,
     ) -> None:
         self._has_moved = has_moved
-        self._group, self._ticket = group, Ticket(clock)
+        self._group = group
+        self._ticket = Ticket(clock)
         self._is_secured = group is not None and group.is_secured
         self._deadline = math.inf
         self._hint = hint
@@ -121,6 +123,7 @@ class LeaderSearch:
         self._opening = opening
         self._clock = clock
         self._random = random
+
         self._race_began = math.inf
         self._known: tuple[ListedMember, ...] = ()  # the members of the cluster that is wanted
         self._has_answer = False  # whether one of them has answered in this search
@@ -136,19 +139,24 @@ class LeaderSearch:
     def find(self, deadline: float, limit: float) -> Flow[Session]:
         """Return a READY session to the leader, its exchanges limited to `limit` seconds.
 
-        `NoLeader` at `deadline` (of the clock), with each member's reason. `ClusterConflict` if the
-        addresses lead to two clusters, and the known one is not the one that was found. Without a
-        wait: `AuthenticationError`, `PermissionDenied`, and `NoLeader` for a refused certificate.
+        Raises `NoLeader` at `deadline` (of the clock), with each member's reason. Raises
+        `ClusterConflict` if the addresses lead to two clusters, and the known one is not the one
+        that was found. `AuthenticationError`, `PermissionDenied`, and `NoLeader` for a refused
+        certificate are raised without waiting for the deadline.
         """
         ticket = self._ticket = Ticket(self._clock)
-        self._race_began, self._deadline = math.inf, deadline
+        self._race_began = math.inf
+        self._deadline = deadline
+
         try:
             yield from ticket.join(self._group)
             session = yield from self._connect(deadline)
+
             is_new = not self._known or are_disjoint(self._known, session.members)
             if is_new and session.members and len(self._view.candidates()) > 1:
                 ticket.renew(2 * MAX_WAIT)
                 yield from require_one_cluster(session, self._view, self._elapsed, self._clock)
+
             self._view.learn(session)
             ticket.queue.successes += 1
             ticket.queue.explain = None
@@ -159,6 +167,7 @@ class LeaderSearch:
             raise
         finally:
             ticket.abandon()
+
         session.timeout = limit
         yield Limit(limit)
         if session.leader:
@@ -167,14 +176,22 @@ class LeaderSearch:
 
     def _connect(self, deadline: float) -> Flow[Session]:
         """Ask the likeliest leader in turn. If that fails, search, or wait for the one who does."""
-        ticket, view = self._ticket, self._view
+        ticket = self._ticket
+        view = self._view
         queue = ticket.queue
         while (yield from ticket.wait(deadline, lambda: not view.leader)):
-            first, successes = view.candidates()[0], queue.successes
+            first = view.candidates()[0]
+            successes = queue.successes
+
             self._known = self._latest_list = view.members
-            self._trusted, self._named_leaders = TrustedMembers(view.seeds, self._known), {}
-            self._has_answer, self._has_contact = False, bool(self._known)
-            self._outcomes, self._admitting, self._apparent_leader = {}, set(), ""
+            self._trusted = TrustedMembers(view.seeds, self._known)
+            self._named_leaders = {}
+            self._has_answer = False
+            self._has_contact = bool(self._known)
+            self._outcomes = {}
+            self._admitting = set()
+            self._apparent_leader = ""
+
             try:
                 timeout = self._first_timeout(first, deadline)
                 return (yield from self._attempt(first, timeout, frozenset(), _SessionSlot()))
@@ -185,9 +202,12 @@ class LeaderSearch:
                 is_outdated = queue.successes != successes and not is_refusal
                 if ticket.is_searcher or (not is_outdated and ticket.begin_search()):
                     return (yield from self._search(first, error, deadline))
+
             if self._clock() >= deadline:
                 break
-        raise copy.copy((queue.explain or self._queue_timeout)())
+
+        explain = queue.explain or self._queue_timeout
+        raise copy.copy(explain())
 
     def _first_timeout(self, address: str, deadline: float) -> float:
         """Seconds for the likeliest leader, before the others are asked.
@@ -205,6 +225,7 @@ class LeaderSearch:
             self._outcomes[error.address or first] = error
         elif first != self._apparent_leader:
             self._view.forget(first, is_slow=isinstance(error, Timeout))
+
         if self._ticket in self._ticket.queue.searchers:
             self._ticket.queue.explain = lambda: self._failure({first: error, **self._outcomes})
         self._race_began = self._clock()
@@ -240,13 +261,16 @@ class LeaderSearch:
     def _failure(self, errors: dict[str, Error]) -> Error:
         if self._is_refused() and (refusal := refusal_among(errors.values())):
             return refusal
+
         reasons = "; ".join(f"{address}: {error.message}" for address, error in errors.items())
         # The search has limited each attempt itself, so the option that a `Timeout` names has not.
         hints = (error.hint for error in errors.values() if not isinstance(error, Timeout))
         hint = next(filter(None, hints), None)
+
         if not self._has_contact:
             default = "check host and port, and that the member is running"
             return NoLeader(reasons, hint="; ".join(filter(None, (self._hint, hint))) or default)
+
         default = "check host, port and TLS; if they are right, check that most members are running"
         named = self._named_leaders.copy()
         if hint != REACH_HINT and any(each and each not in named for each in named.values()):
@@ -269,10 +293,11 @@ class LeaderSearch:
         slot = _SessionSlot()
         while True:
             last = self._outcomes.get(address)
-            if isinstance(last, _REFUSALS) and not (
-                yield from self._await_change(last, deadline, racing)
-            ):
-                return refusal_among(self._outcomes.values()) or last
+            if isinstance(last, _REFUSALS):
+                is_worth_asking = yield from self._await_change(last, deadline, racing)
+                if not is_worth_asking:
+                    return refusal_among(self._outcomes.values()) or last
+
             is_busy = self._is_secured and isinstance(last, Timeout)
             timeout = min(RACE_TIMEOUT * (2 if is_busy else 1), self._remaining(deadline))
             try:
@@ -283,11 +308,14 @@ class LeaderSearch:
                 self._outcomes[address] = error
                 if isinstance(error, _REFUSALS) and self._clock() < deadline:
                     continue
+
                 # The last attempt may have had no time: then the one before it is more informative.
                 had_time = timeout >= RACE_TIMEOUT or not isinstance(error, Timeout)
-                reason = error if reason is None or had_time else reason
+                if reason is None or had_time:
+                    reason = error
                 if not error.is_retryable or self._should_stop(racing) or self._clock() >= deadline:
                     raise reason from None
+
                 if not racing.issuperset(self._listed()):
                     return self._listed()
                 pause = _LOGIN_PAUSE if error.code == LOGIN_LATER else next(pauses)
@@ -302,12 +330,16 @@ class LeaderSearch:
         return self._has_moved() or (have_failed and self._clock() > self._race_began + FAIL_FAST)
 
     def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
-        """Wait until a member that has refused is worth asking again; False if it never is."""
+        """Wait until a member that has refused is worth asking again.
+
+        Returns False if it never is.
+        """
         began = self._clock()
         while not self._admitting and not racing.issubset(self._outcomes):
             if self._clock() >= min(began + REFUSAL_GRACE, deadline):
                 break
             yield Sleep(_POLL_INTERVAL)
+
         may_lag = bool(self._admitting) or refusal.code == LOGIN_LATER
         if self._is_refused() and not (may_lag and self._clock() < self._race_began + SYNC_GRACE):
             return False
@@ -331,6 +363,7 @@ class LeaderSearch:
             tried.add(address)
             began = self._clock()
             session = yield from self._get_session(address, timeout, slot)
+
             try:
                 yield from self._opening(session)
             except NotLeader:
@@ -365,6 +398,7 @@ class LeaderSearch:
             session.timeout = timeout
             yield Limit(timeout)
             return session
+
         session = Session(address, self._clock, timeout)
         try:
             session.is_stale = yield Open(address, timeout, session)
@@ -373,6 +407,7 @@ class LeaderSearch:
             if isinstance(error, Timeout) or error.code == LOGIN_LATER:
                 self._has_contact = True
             raise
+
         self._has_contact = True
         self._ticket.end_login(address, self._clock() - began)
         if self._is_secured and self._ticket.queue.successes and not self._ticket.is_searcher:
@@ -380,8 +415,10 @@ class LeaderSearch:
             session.timeout = max(timeout, self._remaining(self._deadline) / 2)
             session.timeout = min(session.timeout, 2 * RACE_TIMEOUT)
             yield Limit(session.timeout)
+
         self._ticket.renew(timeout)
-        slot.session, slot.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
+        slot.session = session
+        slot.expires = began + min(began - self._race_began, _MAX_ALIAS_AGE)
         return session
 
     def _leave_queue(self, session: Session) -> None:
@@ -415,7 +452,7 @@ class LeaderSearch:
 
 
 def refusal_among(errors: Iterable[Error]) -> Error | None:
-    """Return the error that says best why members refuse this client; None if none does."""
+    """Return the error that says best why members refuse this client, or None if none does."""
     refusals = [error for error in tuple(errors) if isinstance(error, (*_REFUSALS, NoPassword))]
     best = min(refusals, key=lambda error: error.code == LOGIN_LATER, default=None)
     return _as_no_leader(best) if isinstance(best, CertificateError) else best
