@@ -106,7 +106,8 @@ class Clause:
         """The table that a foreign key refers to, and the columns there, if it lists them."""
         at = next(n for n, token in enumerate(self.body) if token.upper == "REFERENCES")
         listed = next(parentheses(self.body[at:]), None)
-        return unquoted(self.body[at + 1]), [item[0] for item in items(listed)] if listed else []
+        columns = [item[0] for item in items(listed)] if listed else []
+        return unquoted(self.body[at + 1]), columns
 
     def named(self, name: str) -> Clause:
         """Return the clause with a name."""
@@ -169,6 +170,7 @@ class Definition:
         opening = next(n for n, token in enumerate(tokens) if token.text == "(")
         end = tokens[closing(tokens, opening)]
         table = cls(name, [], [], sql[end.end : tokens[-1].end])
+
         parts = [part for item in items(next(parentheses(tokens))) for part in _elements(item)]
         lead = sql[tokens[opening].end : parts[0][0].start]
         for part, following in pairwise([*parts, [end]]):
@@ -178,6 +180,7 @@ class Definition:
             else:
                 table.columns.append(replace(_column(sql, part), lead=lead, trail=trail))
             lead = next_lead
+
         known = {*ROWID_NAMES, *(fold(column.name) for column in table.columns)}
         return table._mapped(lambda clause: _unambiguous(clause, known))
 
@@ -190,6 +193,7 @@ class Definition:
             if "--" in body.rpartition("\n")[2] and not part.lead.startswith(("\n", "\r\n")):
                 body += "\n"
             body += part.lead + part.text + ("" if part is parts[-1] else ",") + part.trail
+
         end = "\n" if "\n" in body or "--" in body else ""
         return f"CREATE TABLE {name} ({body}{end}){self.options}"
 
@@ -331,6 +335,7 @@ def _column(sql: str, tokens: Sequence[Token]) -> Column:
     if bounds[0] > 1:
         column.gap = sql[tokens[0].end : tokens[1].start] or " "
         column.type = sql[tokens[1].start : tokens[bounds[0] - 1].end]
+
     for start, end in pairwise(bounds):
         lead = sql[tokens[start - 1].end : tokens[start].start]
         column.clauses.append(Clause(sql[tokens[start].start : tokens[end - 1].end], lead))
@@ -338,14 +343,20 @@ def _column(sql: str, tokens: Sequence[Token]) -> Column:
 
 
 def _begins_clause(tokens: Sequence[Token], at: int, keywords: frozenset[str]) -> bool:
-    word, before = tokens[at].upper, tokens[at - 1].upper
+    word = tokens[at].upper
+    before = tokens[at - 1].upper
     after = tokens[at + 1].upper if at + 1 < len(tokens) else ""
     if word not in keywords or tokens[at].depth != tokens[0].depth or (before, word) in _JOINED:
         return False
+
     is_after_name = at > 1 and tokens[at - 2].upper == "CONSTRAINT"
     if is_after_name:
         return word == "CONSTRAINT"
-    return {"NOT": after == "NULL", "GENERATED": after == "ALWAYS"}.get(word, True)
+    if word == "NOT":
+        return after == "NULL"
+    if word == "GENERATED":
+        return after == "ALWAYS"
+    return True
 
 
 def _elements(item: list[Token]) -> list[list[Token]]:
@@ -360,9 +371,12 @@ def _divide(between: str, is_last: bool) -> tuple[str, str]:
     """Divide the comments between two parts: those on the line of the first belong to it."""
     if is_last:
         return between.rstrip(), ""
-    before, after = "", between
+    before = ""
+    after = between
     for comma in single_tokens(between):
-        before, after = between[: comma.start], between[comma.end :]
+        before = between[: comma.start]
+        after = between[comma.end :]
+
     same_line = _REST_OF_LINE.match(after)
     size = same_line.end() if same_line else 0
     return (before if before.strip() else "") + after[:size], after[size:] or " "
@@ -375,6 +389,7 @@ def _unambiguous(clause: Clause, columns: set[str]) -> Clause:
     """
     if clause.kind not in ("CHECK", "AS"):
         return clause
+
     changes = [
         (token.start, token.end, literal(unquoted(token)))
         for token in clause.references

@@ -67,7 +67,9 @@ def finds(regexp: Any, searches: dict[tuple[str, str], bool]) -> bool:
 def aggregated(aggregate: Any, parameters: int) -> Iterator[tuple[list[tuple[Any, ...]], Any]]:
     """Yield samples: rows of arguments, and what the program's class makes of them."""
     extras: list[tuple[object, ...]] = [()] if parameters in (1, -1) else []
-    extras += [(each,) for each in _SECOND_ARGUMENTS] if parameters in (2, -1) else []
+    if parameters in (2, -1):
+        extras += [(each,) for each in _SECOND_ARGUMENTS]
+
     for group, extra in product(_GROUPS, extras):
         rows = [(value, *extra) for value in group]
         try:
@@ -94,8 +96,12 @@ def is_same_order(name: str, compare: Any) -> bool:
 
 def known_alphabet(name: str, compare: Any) -> str:
     """Return the characters that a program's NOCASE orders as SQLite's does; "" for others."""
-    for alphabet in _ALPHABETS if name == "nocase" else ():
-        words = (*alphabet, *_WORDS, *(_NUMBERED if "0" in alphabet else ()))
+    if name != "nocase":
+        return ""
+
+    for alphabet in _ALPHABETS:
+        numbered = _NUMBERED if "0" in alphabet else ()
+        words = (*alphabet, *_WORDS, *numbered)
         if _sorts_alike(name, compare, words):
             is_after = all(_sorts_alike(name, compare, ("z", "~", each)) for each in _NON_ASCII)
             return alphabet + (_NON_ASCII[0] if is_after else "")

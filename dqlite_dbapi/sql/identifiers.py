@@ -43,7 +43,8 @@ def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
     """Return the folded names that a query uses as tables, also through `views`: SQL by name."""
     tables: set[str] = set()
     in_from = [False]  # for each open parenthesis
-    is_table, last = False, ""
+    is_table = False
+    last = ""
     for token in single_tokens(sql):
         word = token.upper or token.text
         if word == "(":
@@ -61,6 +62,8 @@ def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
         else:
             is_table = word in ("JOIN", "IN") or (word == "," and in_from[-1])
         last = word
+
+    # Each view is expanded only once on a path, so a circular definition ends.
     others = {name: text for name, text in views.items() if name not in tables}
     return tables.union(*(tables_in(views[name], others) for name in tables & views.keys()))
 
@@ -74,7 +77,8 @@ def normalized(sql: str) -> tuple[str, ...]:
 
 def replaced(sql: str, replacements: Iterable[tuple[int, int, str]]) -> str:
     """Return `sql` with other text in some places, each given as begin, end and text."""
-    parts, position = [], 0
+    parts = []
+    position = 0
     for start, end, text in sorted(replacements):
         parts += [sql[position:start], text]
         position = end
@@ -110,11 +114,13 @@ def operands(tokens: Sequence[Token]) -> Iterator[Token]:
 
     The position decides, since a column may be called like a function, a type or a keyword.
     """
-    expects_operand, number = True, 0
+    expects_operand = True
+    number = 0
     while number < len(tokens):
         token = tokens[number]
         number += 1
         following = tokens[number].text if number < len(tokens) else ""
+
         if token.kind == "sign":
             expects_operand = token.text != ")"
         elif expects_operand and token.upper not in _BEFORE_OPERAND:

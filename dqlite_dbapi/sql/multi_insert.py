@@ -53,7 +53,7 @@ class Template(NamedTuple):
 
 
 def find_template(statement: Statement) -> Template | None:
-    """Return the template of `statement`; None if it cannot be extended to many rows."""
+    """Return the template of `statement`, or None if it cannot be extended to many rows."""
     match = _PLAIN.fullmatch(statement.text)
     # With a name that repeats, there are more placeholders than parameters.
     if match is None or match["row"].count(",") + 1 != statement.slots:

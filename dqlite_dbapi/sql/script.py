@@ -99,6 +99,7 @@ def misleading_name(line: Line) -> str | None:
     statement = line.statement
     if statement.isascii() or not _DEFINITION.match(statement):
         return None
+
     for token in tokens(statement):
         if token.kind == "word" and (match := _LOOKALIKE.search(token.text)):
             number = line.number + statement.count("\n", 0, token.start)
@@ -144,6 +145,7 @@ def _spans(sql: str) -> Iterator[tuple[int, int]]:
             position = write[1]
             if _END(sql, position):  # as in each line of a dump
                 return
+
         outline = next(statements(sql, position, in_outline=True), None)
         if outline is None:
             return
@@ -154,17 +156,20 @@ def _spans(sql: str) -> Iterator[tuple[int, int]]:
 def _find_write(sql: str, position: int) -> tuple[int, int] | None:
     """Return begin and end of an INSERT, UPDATE or DELETE at `position`, without white space.
 
-    This is much faster than the tokenizer, and covers most of a dump. None if there is none, or if
-    it has comments.
+    This is much faster than the tokenizer, and covers most of a dump. Returns None if there is
+    none, or if it has comments.
     """
     match = _WRITE.match(sql, position)
     if match is None:
         return None
+
     start, end = match.span(1)
     while end < len(sql) and sql[end] != ";":
-        position, end = end, _MORE.match(sql, end).end()  # type: ignore[union-attr]
+        position = end
+        end = _MORE.match(sql, position).end()  # type: ignore[union-attr]
         if end == position:
             return None
+
     while sql[end - 1] in BLANK:
         end -= 1
     return start, end

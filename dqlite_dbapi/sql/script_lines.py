@@ -22,7 +22,7 @@ _CLOSERS = {"[": "]", "--": "\n", "/*": "*/"}
 def scan(
     lines: Iterable[str], ignored: re.Pattern[str], commands: tuple[str, ...] = ()
 ) -> Iterator[Line]:
-    """Yield the statements of a script, and its commands; `DataError` for a NUL character.
+    """Yield the statements of a script, and its commands. Raises `DataError` for a NUL character.
 
     `lines` have their line ends. Between statements, a line is left out if `ignored` matches it,
     and is a command if it begins with one of `commands`, as `.tables` does.
@@ -33,10 +33,12 @@ def scan(
     first = number = 1  # of the first pending line, and of this one
     closer = ""  # what ends the open string, name or comment
     has_begun = may_end = False
+
     for line in lines:
         if "\0" in line:
             number += line.count("\n", 0, line.index("\0"))
             raise DataError(f"the script contains a NUL character in line {number}")
+
         is_meta = not (has_begun or closer) and (ignored.match(line) or line.startswith(commands))
         if is_meta and not ignored.match(line):
             yield Line(number, line.strip())
@@ -47,13 +49,18 @@ def scan(
             has_begun = has_begun or has_words
             may_end = complete_statement(code) or (may_end and not has_words)
         number += line.count("\n")
+
         # Within a trigger a semicolon ends nothing, which only all lines together show.
         if is_meta or (
             may_end and not closer and (len(pending) == 1 or complete_statement("".join(pending)))
         ):
-            text, pending = "".join(pending), []
+            text = "".join(pending)
+            pending = []
             yield from numbered(text, first)
-            first, has_begun, may_end = number, False, False
+            first = number
+            has_begun = False
+            may_end = False
+
     yield from numbered("".join(pending), first)
 
 
@@ -68,9 +75,11 @@ def _code(line: str, closer: str) -> tuple[str, str]:
         if start < 0:
             return "", closer
         start += len(closer)
+
     end = start
     while end < len(line):
-        position, end = end, _CLOSED.match(line, end).end()  # type: ignore[union-attr]
+        position = end
+        end = _CLOSED.match(line, position).end()  # type: ignore[union-attr]
         if end == position:
             opener = _OPEN.match(line, end)[0]  # type: ignore[index]
             return line[start:end], _CLOSERS.get(opener, opener)

@@ -81,19 +81,28 @@ def without_values(sql: str) -> str:
 
     SQLite also takes "text" for a string, so that is left out after `=` and VALUES.
     """
-    parts, end, last, has_values = [], 0, "", False
+    parts = []
+    end = 0
+    last = ""
+    has_values = False
     for token in single_tokens(sql):
         may_be_string = token.text[0] == '"' and (has_values or last == "=")
         is_value = may_be_string or token.kind in ("string", "blob", "number")
-        parts.append(" " * (token.start > end) + ("?" if is_value else token.text))
-        end, last, has_values = token.end, token.text, has_values or token.upper == "VALUES"
+        gap = " " if token.start > end else ""
+        parts.append(gap + ("?" if is_value else token.text))
+
+        end = token.end
+        last = token.text
+        has_values = has_values or token.upper == "VALUES"
     return "".join(parts).strip()
 
 
 def used_names(sql: str) -> tuple[set[str], set[str]]:
     """Return the names of the functions that `sql` may call, and those of its collations."""
-    functions, collations = set(), set()
+    functions = set()
+    collations = set()
     parsed = single_tokens(sql)
+    # With the padding, each token has three words before it and one after it.
     words = ["", "", "", *(token.upper or token.text for token in parsed), ""]
     for at, token in enumerate(parsed):
         third, _, last, word, following = words[at : at + 5]
@@ -112,6 +121,7 @@ def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> 
         kind = str(match.lastgroup)
         if kind == "blank":
             continue
+
         text = match.group()
         if kind == "list":
             end = match.start() + len(text.rstrip(BLANK))
@@ -119,6 +129,7 @@ def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> 
             yield Token(kind, text, match.start(), end, depth)
             depth += text.count("(") - text.count(")")
             continue
+
         depth -= text == ")"
         yield Token(kind, text, match.start(), match.end(), depth)
         depth += text == "("

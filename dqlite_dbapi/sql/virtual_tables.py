@@ -40,7 +40,9 @@ class VirtualTable(NamedTuple):
         tokens = single_tokens(sql)
         using = next((at for at, each in enumerate(tokens) if each.upper == "USING"), len(tokens))
         module = "".join(each.name for each in tokens[using + 1 : using + 2])
-        columns, options = [], {}
+
+        columns = []
+        options = {}
         types: dict[str, str] = {}
         inner = (each for each in tokens if each.depth)
         for is_comma, group in groupby(inner, lambda each: each.text == "," and each.depth == 1):
@@ -79,9 +81,11 @@ class VirtualTable(NamedTuple):
 
     def owns(self, table: str) -> bool | None:
         """Whether a table is one of its shadow tables; None if only its module knows."""
-        prefix, name = f"{fold(self.name)}_", fold(table)
+        prefix = f"{fold(self.name)}_"
+        name = fold(table)
         if not name.startswith(prefix):
             return False
+
         ending = name.removeprefix(prefix)
         if ending == "content" and self.is_full_text and "content" in self.options:
             return False  # the index makes none, so it is the program's
@@ -94,12 +98,14 @@ class VirtualTable(NamedTuple):
         """A SELECT of the rowid and the columns that needs no FTS5; None for other modules."""
         if self.module != "fts5":
             return None
+
         table = self.options.get("content")
         if table is None:
             table = f"{self.name}_content"
             names = ["id", *(f"c{number}" for number in range(len(self.columns)))]
         else:
             names = [quoted(self.options.get("content_rowid", "rowid")), *self.columns]
+
         # With the table's name, since SQLite takes an unknown name in quotes for a text.
         listed = ", ".join(f"text.{each}" for each in names)
         return f"SELECT {listed} FROM main.{quoted(table)} AS text ORDER BY 1"  # noqa: S608
@@ -132,7 +138,9 @@ class TableKinds(NamedTuple):
         }
         listed = table_list() if virtual else ()
         named = {fold(name) for _, name, kind, *_ in listed if kind == "shadow"}
-        shadows, possible = set(), set()
+
+        shadows = set()
+        possible = set()
         for name in by_name.keys() - virtual.keys():
             answers = [table.owns(name) for table in virtual.values()]
             if True in answers or (None in answers and name in named):
