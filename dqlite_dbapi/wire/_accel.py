@@ -11,9 +11,13 @@ from collections.abc import Callable
 from dqlite_dbapi.wire import pyparams, pyrows
 
 accelerator = "python"
-decode, decode_parts, decode_answer = pyrows.decode, pyrows.decode_parts, pyrows.decode_answer
-encode_params, encode_row = pyparams.encode_params, pyparams.encode_row
-encode_rows, join_rows = pyparams.encode_rows, pyparams.join_rows
+decode = pyrows.decode
+decode_parts = pyrows.decode_parts
+decode_answer = pyrows.decode_answer
+encode_params = pyparams.encode_params
+encode_row = pyparams.encode_row
+encode_rows = pyparams.encode_rows
+join_rows = pyparams.join_rows
 #: `exchange(descriptor, message, received, watch)` sends a message on a blocking socket and returns
 #: the first chunk of the answer. If the message is empty, it returns the next chunk of an answer of
 #: which `received` bytes have come. It calls `watch()` during a long silence.

@@ -16,9 +16,11 @@ from dqlite_dbapi.wire.rows import Blob, find_blob
 
 DEFAULT_LIMIT = 1 << 31  #: largest body that is accepted, in bytes
 #: Sizes in bytes. A body of _LONG or more is received in place. Its memory is allocated in steps,
-#: of _STEP at first, because a peer may announce more than it sends. Memory of up to _KEPT is used
-#: again for the next body.
-_LONG, _STEP, _MAX_REUSED = 1 << 20, 1 << 22, 1 << 24
+#: of _STEP at first, because a peer may announce more than it sends. Memory of up to _MAX_REUSED is
+#: used again for the next body.
+_LONG = 1 << 20
+_STEP = 1 << 22
+_MAX_REUSED = 1 << 24
 _MAX_RECV = 1 << 17  #: bytes of a blob in one receive, so that the member can keep sending
 
 
@@ -63,7 +65,7 @@ class LongBlob:
         return self.get_buffer()
 
     def filled(self, count: int) -> None:
-        """Count bytes that were received into `view()`."""
+        """Count bytes that were received into `get_buffer()`."""
         self._received += count
 
     def value(self) -> bytes:
@@ -123,10 +125,12 @@ class FrameBuffer:
             return self._completed(*self._long)
         if self._size < self._needed:
             return None
+
         chunks = self._chunks
         # The header was read before, and the last chunk completes the message: join the chunks.
         if self._needed > HEADER.size and self._size - self._needed < len(chunks[-1]):
             return self._join_chunks()
+
         # Otherwise make one chunk of all, so that the header is contiguous.
         if len(chunks) > 1:
             first = chunks[0]
@@ -136,17 +140,20 @@ class FrameBuffer:
             self._offset = 0
         else:
             data = chunks[0]
+
         start = self._offset
         words, kind, schema, _ = HEADER.unpack_from(data, start)
         size = words << 3
         if not words or size > self._limit:
             raise ProtocolViolation(_describe(data[start:], size))
+
         # Incomplete: come back when the whole message is there, or receive a long one in place.
         if self._size < size + 8:
             self._needed = size + 8
             if size >= _LONG:
                 self._begin(kind, schema, size, data[start + 8 :])
             return None
+
         self._needed = 8
         end = start + 8 + size
         self._size -= size + 8
@@ -169,27 +176,33 @@ class FrameBuffer:
         self._size -= offset - self._offset
         self._offset = offset
         if not self._size:
-            self._chunks, self._offset = [], 0
+            self._chunks, self._offset = [], 0  # Ctrl-C must not split these
 
     def _join_chunks(self) -> Frame:
         """Join a message whose header is in the first chunk and whose end is in the last one."""
         chunks = self._chunks
-        first, last = chunks[0], chunks[-1]
+        first = chunks[0]
+        last = chunks[-1]
         _, kind, schema, _ = HEADER.unpack_from(first, self._offset)
         chunks[0] = first[self._offset + HEADER.size :]
+
         surplus = self._size - self._needed
         rest: list[bytes] = []
         if surplus:
             rest = [last[-surplus:]]
             chunks[-1] = chunks[-1][:-surplus]
+
         body = b"".join(chunks)
+        # One statement, so that Ctrl-C cannot split it.
         self._chunks, self._offset, self._size, self._needed = rest, 0, surplus, HEADER.size
         return Frame(kind, schema, body)
 
     def _begin(self, kind: int, schema: int, size: int, received: bytes) -> None:
         """Start to receive a long body in place. `received`: its first bytes."""
+        # One statement, so that Ctrl-C cannot split it.
         self._chunks, self._offset, self._size, self._needed = [], 0, 0, HEADER.size
         self._filled = 0
+
         span = find_blob(received, _LONG) if kind == Response.ROWS else None
         # A blob gets its own memory only if it ends behind what has come and inside the body.
         if span is None or not len(received) < sum(span) < size:
@@ -198,7 +211,8 @@ class FrameBuffer:
             blob = LongBlob(*span)
             self._long = kind, schema, size - blob.space
             self._put(received[: blob.start])
-            self._blob, received = blob, received[blob.start :]
+            self._blob = blob
+            received = received[blob.start :]
         self._put(received)
 
     def _put(self, chunk: bytes) -> None:
@@ -208,7 +222,7 @@ class FrameBuffer:
 
     @property
     def is_long(self) -> bool:
-        """True while a long message is incomplete: receive into `view()` instead of `feed`."""
+        """True while a long message is incomplete: use `get_buffer()` instead of `feed`."""
         return self._long is not None
 
     def get_buffer(self, min_size: int = 0) -> memoryview:
@@ -216,7 +230,9 @@ class FrameBuffer:
         blob = self._pending
         if blob is not None:
             return blob.get_buffer()
-        body, start = self._spare, self._filled
+
+        body = self._spare
+        start = self._filled
         size = self._long[2] if self._long is not None else 0
         if len(body) < min(size, start + max(min_size, 1)):
             body += bytes(min(size, max(start + min_size, start * 4, _STEP)) - len(body))
@@ -226,7 +242,7 @@ class FrameBuffer:
             return whole[start:]
 
     def filled(self, count: int) -> None:
-        """Count bytes that were received into `view()`."""
+        """Count bytes that were received into `get_buffer()`."""
         blob = self._pending
         if blob is not None:
             blob.filled(count)
@@ -243,7 +259,7 @@ class FrameBuffer:
         """The long message, or None if bytes are missing."""
         if self._filled < size or self._pending is not None:
             return None
-        blob, self._blob, self._long = self._blob, None, None
+        blob, self._blob, self._long = self._blob, None, None  # Ctrl-C must not split these
         body, self._spare = self._spare, bytearray()
         return Frame(kind, schema, body, None if blob is None else (blob.start, blob.value()))
 

@@ -49,6 +49,7 @@ def encode_params(
         return head
     if not wide and count > MAX_NARROW_PARAMS:
         raise ProgrammingError(f"{count} parameters do not fit a tuple of schema 0")
+
     if adapters is not None and adapters.covers_natives:
         values = [adapters.adapt(value) for value in values]
         adapters = None

@@ -19,8 +19,11 @@ Slow = Callable[[Any, int, Any], tuple[int, bytes]]
 
 _NULL_WORD = b"\0" * 8
 _PADDING = tuple(b"\0" * count for count in range(1, 9))
-_INTEGER, _FLOAT, _NULL = int(ValueType.INTEGER), int(ValueType.FLOAT), int(ValueType.NULL)
-_TEXT, _BLOB = int(ValueType.TEXT), int(ValueType.BLOB)
+_INTEGER = int(ValueType.INTEGER)
+_FLOAT = int(ValueType.FLOAT)
+_NULL = int(ValueType.NULL)
+_TEXT = int(ValueType.TEXT)
+_BLOB = int(ValueType.BLOB)
 
 
 def encode_params(
@@ -76,6 +79,7 @@ def encode_rows(
             return position, size
         if not (type(item) is tuple or type(item) is list) or len(item) != slots:
             return position, size
+
         try:
             row = encode_row(item, _refuse, None)
         except _NotPlainError:

@@ -71,6 +71,7 @@ def decode_parts(
         body = data[start : start + size]
         if data[offset + 4] != Response.ROWS or len(body) < size or not body.startswith(header):
             break
+
         rows: list[Row] = []
         try:
             follows = decode(body, len(header), columns, rows, None, is_typed)
@@ -78,8 +79,10 @@ def decode_parts(
             break
         if follows and not rows:
             break
+
         out += rows
-        more, offset = follows, start + size
+        more = follows
+        offset = start + size
     return offset, more
 
 
@@ -87,15 +90,19 @@ def decode_answer(chunk: bytes, /) -> WholeResult | None:
     """Decode bytes that are exactly one complete result; return None for anything else."""
     if len(chunk) < 24 or chunk[4] != Response.ROWS:
         return None
-    size, count = U32.unpack_from(chunk)[0] * 8, U64.unpack_from(chunk, 8)[0]
+
+    size = U32.unpack_from(chunk)[0] * 8
+    count = U64.unpack_from(chunk, 8)[0]
     if not 16 <= size <= len(chunk) - 8 or count > 32767 or count * 8 > size:
         return None
+
     # The first message has the names; all others must begin with the same ones.
     rows: list[Row] = []
     try:
         names, offset = _names(chunk[: size + 8], count)
     except (ValueError, IndexError):
         return None
+
     end, more = decode_parts(chunk, 0, chunk[8:offset], count, rows)
     if more or end < len(chunk):
         return None
@@ -137,9 +144,11 @@ def _decode(
     index = 0
     end = len(words) - 1
     shapes: dict[tuple[int, ...], tuple[int, ...]] = {}  # type codes by the header of a row
+
     while index < end:
         key = words[index : index + header_words]
-        before, start = len(out), base + (index << 3)
+        before = len(out)
+        start = base + (index << 3)
         codes = shapes.get(key)
         # A known header: decode all rows that follow with this one.
         if codes is not None:
@@ -151,6 +160,7 @@ def _decode(
             codes = shapes[key] = _codes(key, columns)
             if _WORDS.issuperset(codes):
                 index += _uniform(words, index, key, columns, out)
+
         if is_typed:
             head = bytes(body[start : start + (columns + 1 >> 1)])
             out[before:] = [(*row, head) for row in out[before:]]
@@ -179,6 +189,7 @@ def _uniform(
         heads = words[index:stop:stride]
         differing = (position for position, head in enumerate(heads) if head != key[0])
         taken = limit if heads.count(key[0]) == limit else next(differing)
+
     # One slice for each column, zipped to rows.
     stop = index + taken * stride
     first = index + len(key)
@@ -200,10 +211,12 @@ def _rows(
     head = key[0]
     more_header = key[1:]
     find = body.index
-    integer, text = _INTEGER, _TEXT
+    integer = _INTEGER
+    text = _TEXT
     flat: list[Any] = []
     append = flat.append
     base -= 8  # because `index` is one word ahead when an offset is computed from it
+
     while words[index] == head:
         index += 1
         # More than 16 columns: the rest of the header must be the same, too.
@@ -213,6 +226,7 @@ def _rows(
                 index -= 1
                 break
             index = behind
+
         for code in codes:
             word = words[index]
             index += 1
@@ -242,5 +256,7 @@ def _rows(
                     raise ValueError(f"a blob of {word} bytes exceeds its message")
                 append(bytes(body[start : start + word]))
                 index += (word + 7) >> 3
+
+    # Cut the values into rows: all arguments of `zip` are the same iterator.
     out.extend(zip(*[iter(flat)] * len(codes), strict=True))
     return index

@@ -122,17 +122,20 @@ def decode_failure(body: bytes | bytearray) -> Failure:
     """Decode a FAILURE body, also one with rows in front of the failure (protocol.md, 4.3)."""
     if len(body) < 16:
         raise ProtocolViolation(f"a FAILURE of {len(body)} bytes")
+
     # Without rows the body is exactly a code and a text.
     code = U64.unpack_from(body)[0]
     end = body.find(b"\0", 8)
     if (end + 8) & ~7 == len(body) and code < 1 << 32:
         return Failure(code, _message(body[8:end]))
+
     # Else go back from the end: words without a zero byte are text, the word before is the code.
     start = len(body) - 8
     while start >= 8 and b"\0" not in body[start - 8 : start]:
         start -= 8
     if start < 8:
         raise ProtocolViolation("a FAILURE without a code")
+
     code = U64.unpack_from(body, start - 8)[0]
     if code >= 1 << 32:
         raise ProtocolViolation(f"a FAILURE with the code {code:#x}")
@@ -158,12 +161,15 @@ def decode_progress(frame: Frame) -> Progress:
 
     A FAILURE without these words means that nothing was done.
     """
-    body, failure, end = frame.body, None, _RESULT.size
+    body = frame.body
+    failure = None
+    end = _RESULT.size
     if frame.kind != Response.RESULT:
         end = (body.find(b"\0", 8) + 8) & ~7
         failure = decode_failure(body[:end])
         if len(body) == end:
             return Progress(0, 0, failure)
+
     if len(body) != end + _PROGRESS.size:
         raise ProtocolViolation(f"a response to EXEC_MANY of {len(body)} bytes")
     done, changed = _PROGRESS.unpack_from(body, end)
@@ -181,6 +187,7 @@ def decode_servers(body: bytes | bytearray) -> Servers:
     count, offset = decode_u64(body, 0)
     if count > len(body) // 24:
         raise ProtocolViolation(f"SERVERS announces {count} members in {len(body)} bytes")
+
     members = []
     for _ in range(min(count, _MAX_MEMBERS)):
         member_id, offset = decode_u64(body, offset)
@@ -200,6 +207,7 @@ def decode_files(body: bytes | bytearray) -> Files:
     count, offset = decode_u64(body, 0)
     if count > len(body) // 16:
         raise ProtocolViolation(f"FILES announces {count} files in {len(body)} bytes")
+
     files = []
     for _ in range(count):
         name, offset = decode_text(body, offset)
@@ -233,11 +241,14 @@ def decode(frame: Frame) -> Any:
     special = _SPECIAL.get(frame.kind)
     if special is not None:
         return special(frame.body)
+
     try:
         kind = Response(frame.kind)
-        build, fields = _RESULTS[kind], RESPONSES[kind]
+        build = _RESULTS[kind]
+        fields = RESPONSES[kind]
     except (ValueError, KeyError):
         raise ProtocolViolation(f"a response of the unexpected type {frame.kind}") from None
+
     offset = 0
     values: list[Any] = []
     for _, form in fields:

@@ -42,6 +42,7 @@ def decode_header(body: bytes | bytearray) -> RowsHeader:
     count = int.from_bytes(body[:8], "little")
     if count > _MAX_COLUMNS or count * 8 > len(body):
         raise ProtocolViolation(f"ROWS announces {count} columns in {len(body)} bytes")
+
     names = []
     offset = 8
     for _ in range(count):
