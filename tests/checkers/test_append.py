@@ -49,12 +49,12 @@ def execution(chance, count, span, outcomes):
 
 
 @given(executions())
-def test_what_was_really_carried_out_is_accepted(execution):
+def test_valid_random_history_is_accepted(execution):
     assert not check_append(*execution)
 
 
 @given(executions(st.just(EXACT), outcomes=(OK,)), st.randoms(use_true_random=False))
-def test_a_read_that_is_changed_is_refused(execution, chance):
+def test_history_with_a_falsified_read_is_rejected(execution, chance):
     history, final = execution
     reads = [step for each in history for step in each.value if step[0] == "read" and step[2]]
     if reads:
@@ -100,7 +100,7 @@ def together(*transactions):
         ([[a(1, 1), r(1, 1, 9)]], {1: [1]}, "not its own"),
     ],
 )
-def test_anomalies_are_found(transactions, final, name):
+def test_isolation_anomalies_are_detected_by_name(transactions, final, name):
     findings = check_append(together(*transactions), final)
     assert any(name in each for each in findings.anomalies), findings
 
@@ -117,18 +117,18 @@ def test_anomalies_are_found(transactions, final, name):
         ([[r(1), r(2)], [a(1, 1)], [a(2, 1)], [r(1, 1), r(2)]], {1: [1], 2: [1]}),
     ],
 )
-def test_what_is_right_is_accepted(transactions, final):
+def test_serializable_example_histories_are_accepted(transactions, final):
     assert not check_append(together(*transactions), final)
 
 
-def test_elements_are_counted():
+def test_lost_and_duplicated_elements_are_detected():
     history = together([a(1, 1)], [a(1, 2)], ([a(1, 3)], UNKNOWN))
     assert check_append(history, {1: [1, 2]}) == ([], [], [])
     assert check_append(history, {1: [2]}).lost == [[1, 1]]
     assert check_append(history, {1: [1, 2, 1]}).duplicated == [[1, 1]]
 
 
-def test_the_order_of_time_is_kept():
+def test_violation_of_real_time_order_is_detected():
     steps = [[a(1, 1)], [r(1)]]
     history = [operation(moment, "lists", each) for moment, each in enumerate(steps)]
     assert "real time" in check_append(history, {1: [1]}).anomalies[0]
@@ -136,7 +136,7 @@ def test_the_order_of_time_is_kept():
 
 
 @pytest.mark.release
-def test_the_history_of_a_minute_takes_seconds():
+def test_long_history_is_checked_within_seconds():
     chance, everything, final = random.Random(1), [], {}
     for part in range(150):
         history, lists = execution(

@@ -38,12 +38,12 @@ def executions(draw, spans=SPANS, outcomes=OUTCOMES):
 
 
 @given(executions())
-def test_what_was_really_carried_out_is_accepted(execution):
+def test_valid_random_history_is_accepted(execution):
     assert not check_bank(*execution)
 
 
 @given(executions(st.just(EXACT), st.just(OK)), st.permutations([1, -1, 0]), st.data())
-def test_a_read_that_is_changed_is_refused(execution, change, data):
+def test_history_with_a_falsified_balance_is_rejected(execution, change, data):
     history = execution[0]
     reads = [each for each in history if each.function == "balances"]
     assume(reads)
@@ -80,6 +80,6 @@ def balances(moment, *value):
         ([transfer(), balances(2, 6, 13, 10)], [ENTRY], AFTER, (0, 0, 2)),
     ],
 )
-def test_what_can_be_wrong(history, journal, end, wrong):
+def test_lost_or_duplicated_transfers_and_wrong_balances_are_detected(history, journal, end, wrong):
     findings = check_bank(history, INITIAL, journal, end)
     assert tuple(map(len, findings)) == wrong

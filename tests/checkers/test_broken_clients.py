@@ -71,7 +71,7 @@ def try_out(proxy, database):
 
 
 @pytest.mark.parametrize("name", sorted(WORKLOADS.keys() - {"autocommit"}))  # sends no COMMIT
-def test_lost_answers_are_settled(try_out, name):
+def test_correct_client_resolves_lost_responses_and_passes_the_check(try_out, name):
     verdict = try_out(name, None)
     assert verdict.passed, verdict
     assert verdict.settled.total() >= FEW
@@ -79,12 +79,12 @@ def test_lost_answers_are_settled(try_out, name):
 
 
 @pytest.mark.parametrize("name", ["set", "bank", "append"])
-def test_a_client_that_sends_a_write_again_is_found(try_out, name):
+def test_checker_detects_duplicates_when_a_client_resends_writes(try_out, name):
     assert try_out(name, Resending).duplicated
 
 
 @pytest.mark.parametrize("name", ["set", "bank", "append"])
-def test_a_client_that_forgets_its_token_is_found(try_out, name):
+def test_checker_detects_lost_writes_when_a_client_assumes_success(try_out, name):
     assert try_out(name, Assuming).lost
 
 
@@ -201,12 +201,12 @@ def depose(database):
     return run
 
 
-def test_a_deposed_leader_is_asked_to_confirm(depose):
+def test_linearizable_reads_pass_the_check_with_a_deposed_leader(depose):
     for name, verdict in depose("linearizable").items():
         assert verdict.passed, (name, verdict)
 
 
-def test_a_client_that_believes_a_deposed_leader_is_found(depose, monkeypatch):
+def test_checker_detects_stale_reads_from_a_deposed_leader(depose, monkeypatch):
     """The leader may notice before it answers, so there is another trial then."""
 
     def trusts(*_):  # instead of asking the others whether one of them leads

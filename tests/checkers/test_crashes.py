@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.crashes
 @pytest.mark.parametrize(("number", "expected"), [(signal.SIGABRT, 1), (signal.SIGKILL, 0)])
-def test_a_crash_is_noticed_and_a_kill_is_not(number, expected):
+def test_crash_detector_counts_crashes_but_not_kills(number, expected):
     with crashes() as found, LocalCluster(1, restart=1) as cluster:
         (member,) = cluster.members
         before = member.pid

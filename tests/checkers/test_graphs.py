@@ -29,7 +29,7 @@ def reachable(graph, kinds, start):
 
 
 @given(GRAPHS, st.sampled_from([frozenset({"ww"}), frozenset({"ww", "wr"})]))
-def test_each_group_has_a_cycle(graph, kinds):
+def test_one_cycle_is_reported_for_each_strongly_connected_component(graph, kinds):
     graph = {node: {n: k for n, k in edges.items() if n != node} for node, edges in graph.items()}
     on_cycles = {node for node in graph if node in reachable(graph, kinds, node)}
     found = list(cycles(graph, kinds))

@@ -32,13 +32,13 @@ OPERATIONS = st.builds(
 
 @settings(max_examples=30)
 @given(operations=st.lists(OPERATIONS, max_size=5))
-def test_a_history_survives_its_file(tmp_path_factory, operations):
+def test_history_round_trips_through_a_file(tmp_path_factory, operations):
     path = tmp_path_factory.getbasetemp() / "history.jsonl"
     History(operations).save(path)
     assert History.load(path).operations == operations
 
 
-def test_threads_share_a_history():
+def test_history_keeps_all_operations_of_concurrent_threads():
     history = History()
 
     def record():

@@ -23,7 +23,7 @@ def violations(db):
     return check_invariants(lambda query: db.execute(query).fetchall())
 
 
-def test_they_hold_for_transactions_that_run_one_by_one(db):
+def test_invariants_hold_for_serial_transactions(db):
     work = Dependent(db, random.Random(1))
     for kind in KINDS * 20:
         kind(work)
@@ -40,12 +40,12 @@ def test_they_hold_for_transactions_that_run_one_by_one(db):
         ("UPDATE wallet SET money = -1 WHERE id = 0", "half a transfer"),
     ],
 )
-def test_wrong_rows_are_found(db, mistake, words):
+def test_rows_that_violate_an_invariant_are_detected(db, mistake, words):
     db.execute(mistake)
     assert words in violations(db)[0]
 
 
-def test_a_time_that_goes_back_is_found(db):
+def test_heartbeat_that_goes_back_in_time_is_detected(db):
     db.execute("UPDATE heartbeat SET at = julianday() + 1")
     Dependent(db, random.Random(1)).beat()
     assert "went back" in violations(db)[0]

@@ -43,20 +43,20 @@ def test_lost_and_duplicated_transactions_are_found():
 
 
 @pytest.mark.parametrize("key", [5, 102, 103])
-def test_half_a_transaction_is_found(key):
+def test_partly_applied_transaction_is_detected(key):
     """One row is as it was before the second transaction, which updated or deleted it."""
     stored, before = rows(FIRST, SECOND), rows(FIRST)
     stored[key] = before[key]
     assert len(check_large(HISTORY, [FIRST, SECOND], stored.values()).anomalies) == 1
 
 
-def test_missing_rows_and_other_content_are_found():
+def test_missing_and_altered_rows_are_detected():
     stored = rows(FIRST)
     del stored[100]
     stored[101] = (101, 0, 1, b"")
     assert len(check_large(HISTORY, [FIRST], stored.values()).anomalies) == 2
 
 
-def test_a_read_of_half_a_transaction_is_found():
+def test_read_of_a_partly_applied_transaction_is_detected():
     history = [*HISTORY, operation(6, "newest", {"wrote": 4, "found": 3})]
     assert check_large(history, [FIRST], rows(FIRST).values()).anomalies

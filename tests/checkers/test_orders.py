@@ -28,7 +28,7 @@ READ = {"left": 98, "lines": 2, "uneven": 0}
         ({**READ, "uneven": 1}, [(0, 1, 2, 2)], 100, (0, 0, 1)),
     ],
 )
-def test_what_can_be_wrong(read, orders, total, wrong):
+def test_lost_or_duplicated_orders_and_wrong_totals_are_detected(read, orders, total, wrong):
     history = [
         ADD,
         operation(2, "add", [0, 2, 1], FAIL),

@@ -23,12 +23,12 @@ def check(journal, *states):
     return check_parts(HISTORY, [EMPTY, *journal], [(2, 1)], [("a copy", each) for each in states])
 
 
-def test_whole_states_are_accepted():
+def test_reads_of_complete_transactions_are_accepted():
     assert not check([FIRST], State(1, *EMPTY, 0, 0), State(2, *FIRST, 40, 40))
     assert not check([FIRST, SECOND], State(3, *SECOND, 30, 30))
 
 
-def test_outcomes_must_be_true():
+def test_lost_duplicated_and_wrongly_applied_transactions_are_detected():
     assert check([]).lost == [(0, 1)]
     assert check([FIRST, FIRST]).duplicated == [(0, 1)]
     assert check([FIRST, REFUSED]).anomalies
@@ -36,12 +36,12 @@ def test_outcomes_must_be_true():
 
 
 @pytest.mark.parametrize(("rows", "right"), [(40, 39), (41, 40), (39, 39)])
-def test_a_part_of_a_transaction_is_found(rows, right):
+def test_read_of_a_partly_applied_transaction_is_detected(rows, right):
     (anomaly,) = check([FIRST], State(2, *FIRST, rows, right)).anomalies
     assert "a part" in anomaly
 
 
 @pytest.mark.parametrize("length", [2, 3])
-def test_a_state_that_is_gone_is_found(length):
+def test_read_of_a_transaction_missing_from_the_final_state_is_detected(length):
     (anomaly,) = check([FIRST], State(length, *SECOND, 30, 30)).anomalies
     assert "gone" in anomaly

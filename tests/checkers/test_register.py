@@ -88,7 +88,7 @@ def histories(draw):
 
 @settings(max_examples=200)
 @given(histories())
-def test_the_search_finds_an_order_if_there_is_one(history):
+def test_linearizability_checker_agrees_with_brute_force(history):
     assert bool(check_registers(history)) is not some_order_explains(history)
 
 
@@ -118,13 +118,13 @@ def overlapping(chance):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_was_really_carried_out_is_accepted(seed):
+def test_valid_random_history_is_accepted(seed):
     history = execution(random.Random(seed), 200, overlapping)
     assert not check_registers(history)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_read_of_an_older_value_is_refused(seed):
+def test_history_with_a_stale_read_is_rejected(seed):
     chance = random.Random(seed)
     history = execution(chance, 200, lambda _: EXACT)
     reads = [each for each in history if each.function == "read" and each.value["result"]]
@@ -162,18 +162,18 @@ WIDE = {"span": (5, 5)}
         ([read(1, None, outcome=UNKNOWN), read(2, 0)], True),
     ],
 )
-def test_single_cases(history, is_right):
+def test_example_histories_get_the_expected_verdict(history, is_right):
     assert bool(check_registers(history).anomalies) is not is_right
 
 
-def test_what_would_take_too_long_is_not_passed(monkeypatch):
+def test_history_that_exceeds_the_search_limit_is_rejected(monkeypatch):
     monkeypatch.setattr(register, "MAX_STATES", 50)
     together = [write(1, new, **WIDE) for new in range(1, 12)]
     assert check_registers([*together, read(20, 99)]).anomalies
 
 
 @pytest.mark.release
-def test_the_history_of_a_minute_takes_seconds():
+def test_long_history_is_checked_within_seconds():
     chance = random.Random(1)
     history = []
     for key in range(250):

@@ -22,7 +22,7 @@ def check(operations, order, last):
     return check_serial_order(operations, SCHEMA, places, {READ: [(last,)]})
 
 
-def test_a_right_history_passes():
+def test_serializable_history_is_accepted():
     history = [
         operation(increment("conflict", 0), increment("b", 1)),
         operation(increment("a", 0)),
@@ -39,22 +39,22 @@ def test_a_lost_update_is_found():
     assert "gave [(0,)], and on SQLite [(1,)]" in found
 
 
-def test_other_rows_in_the_end_are_found():
+def test_wrong_final_rows_are_detected():
     assert "in the end" in check([operation(increment("a", 0))], "a", 2).anomalies[0]
 
 
-def test_an_order_against_real_time_is_found():
+def test_violation_of_real_time_order_is_detected():
     history = [operation(increment("a", 0), started=5), operation(increment("b", 1))]
     assert "began after its end" in check(history, "ab", 2).anomalies[0]
 
 
-def test_wrong_outcomes_are_found():
+def test_lost_duplicated_and_wrongly_applied_transactions_are_detected():
     assert check([operation(increment("a", 0))], "", 0).lost == ["a"]
     assert check([operation(increment("a", 0), increment("b", 1))], "ab", 2).duplicated == ["a"]
     assert check([operation(increment("a", 0), outcome=FAIL)], "a", 1).anomalies
 
 
-def test_of_an_attempt_without_a_place_only_the_outcome_counts():
+def test_attempt_without_a_commit_position_is_checked_only_for_its_outcome():
     history = [operation(increment("a", 5)), operation(increment("b", 5), outcome=FAIL)]
     findings = check_serial_order(history, SCHEMA, {"a": None, "b": None}, {READ: [(0,)]})
     assert findings == ([], [], ["b has failed, but is stored"])

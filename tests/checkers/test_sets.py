@@ -35,12 +35,12 @@ def executions(draw, spans=SPANS, outcomes=OUTCOMES):
 
 
 @given(executions())
-def test_what_was_really_carried_out_is_accepted(execution):
+def test_valid_random_history_is_accepted(execution):
     assert not check_sets(*execution)
 
 
 @given(executions(st.just(EXACT), st.just(OK)), st.data())
-def test_a_read_that_is_changed_is_refused(execution, data):
+def test_history_with_a_falsified_read_is_rejected(execution, data):
     history, stored = execution
     reads = [n for n, each in enumerate(history) if each.function == "newest"]
     assume(reads)
@@ -66,6 +66,6 @@ MORE = operation(3, "add", [1, 1], UNKNOWN)
         ([(0, 1), (7, 7)], ([], [], 1)),
     ],
 )
-def test_elements(stored, wrong):
+def test_lost_duplicated_and_unexpected_elements_are_detected(stored, wrong):
     findings = check_sets([*ADDS, MORE], stored)
     assert (findings.lost, findings.duplicated, len(findings.anomalies)) == wrong

@@ -37,7 +37,7 @@ def judged(outcome, parts, **told):
         (UNKNOWN, [0, 1], SCRIPT),
     ],
 )
-def test_true_answers_are_accepted(outcome, parts, told):
+def test_outcomes_that_match_the_stored_rows_are_accepted(outcome, parts, told):
     assert not judged(outcome, parts, **told)
 
 
@@ -65,7 +65,7 @@ def test_a_doubled_row_is_found(outcome):
         (OK, [0, 1, 2], {"rowcount": 0}, "rowcount of 0"),
     ],
 )
-def test_a_false_answer_is_found(outcome, parts, told, words):
+def test_outcome_that_contradicts_the_stored_rows_is_detected(outcome, parts, told, words):
     assert words in judged(outcome, parts, **told).anomalies[0]
 
 
@@ -79,5 +79,5 @@ def test_a_false_answer_is_found(outcome, parts, told, words):
         (expected.NO_ERROR, [NOT_APPLIED, FAILED], [FAILED]),
     ],
 )
-def test_a_run_has_to_show_what_its_fault_expects(wanted, seen, wrong):
+def test_run_is_rejected_unless_its_outcomes_are_those_expected_for_the_fault(wanted, seen, wrong):
     assert [text.partition(":")[0] for text in wanted.violations(Counter(seen))] == wrong

@@ -29,7 +29,7 @@ def quoted(page, beginning):
     return re.search(rf"`({re.escape(beginning)}.*?)`", page.read_text("utf-8"))[1]
 
 
-def test_the_first_query_without_linux(project):
+def test_readme_examples_run_with_only_the_client_and_a_member_in_docker(project):
     """The README's examples and an application's tests, with only the client installed."""
     (install,), (start,) = scripts(INSTALL, "DQLITE_NATIVE=off"), scripts(INSTALL)
     project.run(f"python -m venv .venv && . .venv/bin/activate\n{install}")
@@ -50,7 +50,7 @@ def test_the_first_query_without_linux(project):
         assert db.execute("SELECT name, price FROM item").fetchall() == [("tea", 5)]
 
 
-def test_three_members(project):
+def test_compose_cluster_keeps_its_data_through_a_kill_and_an_image_update(project):
     start, kill_and_add_user = scripts(SERVICES)
     project.run(start)
     password = project.run(kill_and_add_user).split()[-1]
@@ -71,14 +71,14 @@ def test_three_members(project):
         project.run("docker compose up --wait")
 
 
-def test_the_image_for_kubernetes(project):
+def test_kubernetes_image_has_a_numeric_user_and_bucket_support(project):
     """A restricted namespace needs a numeric user, and the archive's job reads a bucket."""
     project.run(quoted(SERVICES, "docker build").replace("books:1", project.name))
     assert project.docker("inspect", "--format={{.Config.User}}", project.name) == "1000:1000"
     project.docker("run", "--rm", "--entrypoint=python", project.name, "-c", "import obstore")
 
 
-def test_the_fastapi_example(project):
+def test_fastapi_example_survives_a_kill_and_stops_cleanly(project):
     start, store_and_kill = scripts(ROOT / "examples" / "fastapi" / "README.md")
     project.run(start)
     assert '{"title":"Faust","author":"Goethe"}' in project.run(store_and_kill)

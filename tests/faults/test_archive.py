@@ -137,7 +137,7 @@ def judge(path, acknowledged, lost_at) -> float:
 
 
 @pytest.mark.timeout(ROUNDS * 180)
-def test_all_machines_are_lost(tmp_path):
+def test_archive_lacks_only_the_last_seconds_after_all_machines_are_lost(tmp_path):
     chance, lost = random.Random(SEED), []
     print(f"SEED={SEED}")
     for number in range(ROUNDS):

@@ -5,7 +5,7 @@ from tests.faults.matrix.plans import Choice, plan
 from tests.faults.matrix.runner import run_pair
 
 
-def test_a_follower_is_away_again_while_the_leader_holds_its_log(monkeypatch, tmp_path):
+def test_follower_catches_up_after_falling_behind_the_log_twice(monkeypatch, tmp_path):
     chosen_before = []
 
     def the_same_follower(fault):

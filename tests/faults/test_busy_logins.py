@@ -101,7 +101,9 @@ class Service:
         ("in_threads", 40, 0.005, "rush"),
     ],
 )
-def test_no_request_fails(way, visitors, work, event):
+def test_no_request_fails_when_a_busy_application_logs_in_many_connections(
+    way, visitors, work, event
+):
     service = Service(visitors, work, visitors // 2 if event == "rush" else 0)
     with LocalCluster(3, secret=NEW) as cluster, ThreadPoolExecutor() as threads:
         with Client(cluster.addresses, secret=NEW) as client:

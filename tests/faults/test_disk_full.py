@@ -73,7 +73,9 @@ def fill_and_free(cluster, disks, writers, victims, left):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("left", [0, 20 * MIB], ids=["full", "nearly_full"])
 @pytest.mark.parametrize("victims", ["leader", "follower", "two"])
-def test_full_disks_under_writers(disks, tmp_path, database, victims, left):
+def test_full_disks_lose_no_write_and_members_recover_when_space_is_freed(
+    disks, tmp_path, database, victims, left
+):
     choose = random.Random(SEED)
     moments, spans = [], []
     with LocalCluster(3, directory=tmp_path, restart=3) as cluster:
@@ -92,7 +94,7 @@ def test_full_disks_under_writers(disks, tmp_path, database, victims, left):
             wait_until(lambda: client.health(2.0).is_healthy)  # the last one has caught up
 
 
-def test_a_start_on_a_full_disk_waits(disks, tmp_path):
+def test_member_started_on_a_full_disk_waits_for_free_space(disks, tmp_path):
     """As after a crash that the full disk caused."""
     with LocalCluster(1, directory=tmp_path) as cluster:
         (member,) = cluster.members

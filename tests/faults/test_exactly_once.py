@@ -41,7 +41,9 @@ def strike(fault, writers):
     [("kill leader", KILLS, {}), ("stop leader", FREEZES, {"timeout": 1.0})],
     ids=["killed", "frozen"],
 )
-def test_the_leader_is_lost_under_writers(rig, database, driver, name, count, options):
+def test_writes_apply_exactly_once_when_the_leader_fails(
+    rig, database, driver, name, count, options
+):
     """A frozen leader thaws with COMMITs in its sockets."""
     fault = FAULTS[name](rig, 0)
     with Writers(Target(rig.addresses, database, options), driver) as writers:
@@ -49,7 +51,7 @@ def test_the_leader_is_lost_under_writers(rig, database, driver, name, count, op
     writers.verify(f"{driver}: {name}, {count} times", moments)
 
 
-def test_a_client_that_just_repeats_is_caught(rig, database):
+def test_client_that_retries_blindly_is_caught_duplicating_rows(rig, database):
     """The same trial finds fault with a client that takes a lost answer for a lost COMMIT."""
     fault = FAULTS["kill leader"](rig, 0)
     with Writers(Target(rig.addresses, database), client_class=Resending) as writers:

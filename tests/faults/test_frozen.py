@@ -16,7 +16,7 @@ TRIALS = 100
 
 
 @pytest.mark.timeout(1800)
-def test_a_frozen_member_costs_less_than_a_second(database, tmp_path, capsys):
+def test_frozen_member_delays_connecting_by_less_than_a_second(database, tmp_path, capsys):
     delays: dict[str, list[float]] = {"leader": [], "follower": []}
     with LocalCluster(3) as cluster:
         for trial in range(TRIALS):

@@ -142,7 +142,7 @@ def test_the_go_shell_talks_to_our_cluster(scene, shell):
     assert "from Go" in shell(store, "SELECT title FROM book")
 
 
-def test_a_go_member_joins_ours(scene):
+def test_go_member_joins_our_cluster(scene):
     ours, (demo,) = scene(2, 1)
     apps = ours.start()
     demo.start(*ours.addresses)
@@ -172,7 +172,7 @@ def test_our_members_join_a_go_cluster(scene):
     assert demo.get("python") == "3"
 
 
-def test_a_directory_is_shared_in_turn(scene):
+def test_go_and_python_members_open_the_same_directory_in_turn(scene):
     ours, (demo,) = scene(1, 1)
     demo.start()
     demo.put("go", "1")

@@ -92,7 +92,7 @@ def scene(go_member, tmp_path):
 
 
 @pytest.mark.timeout(120)
-def test_a_go_member_joins_ours(scene):
+def test_go_member_joins_our_cluster(scene):
     ours, theirs = scene
     apps = ours.start()
     write(apps[0], "from Python")
@@ -122,7 +122,7 @@ def test_our_members_join_a_go_cluster(scene):
 
 
 @pytest.mark.timeout(120)
-def test_the_go_shell_talks_to_our_gates(tmp_path):
+def test_go_shell_queries_our_cluster_over_tls(tmp_path):
     program = shutil.which("dqlite")
     if program is None:
         pytest.fail("dqlite is missing: apt-get install go-dqlite", pytrace=False)

@@ -30,7 +30,7 @@ def enlarge(directory, pages):
 
 
 @pytest.mark.timeout(600)
-def test_rows_on_both_sides_of_5_gib():
+def test_rows_around_the_5_gib_offset_survive_a_restart():
     with LocalCluster(1, kept_history=0) as cluster:
         (member,) = cluster.members
         with closing(connect(cluster.addresses, "app", autocommit=True)) as connection:

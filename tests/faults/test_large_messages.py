@@ -15,7 +15,7 @@ PARTS = 2300
 
 
 @pytest.mark.timeout(600)
-def test_messages_beyond_two_gib(tmp_path):
+def test_row_over_2_gib_is_refused_but_a_dump_of_that_size_works(tmp_path):
     with (
         LocalCluster(1, restart=0) as cluster,
         closing(connect(cluster.addresses, "app", autocommit=True, timeout=120)) as connection,

@@ -67,7 +67,7 @@ def has_followed(member):
 
 
 @pytest.mark.timeout(3 * PATIENCE)
-def test_in_the_middle_of_a_commit(tmp_path, caplog):
+def test_members_restart_and_join_in_bounded_memory_during_a_large_commit(tmp_path, caplog):
     """One is killed, loses its note of what is committed, and misses more than is in memory."""
     caplog.set_level(logging.INFO, "dqlite_node")
     with (

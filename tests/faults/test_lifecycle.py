@@ -35,7 +35,7 @@ def run(runs):
 
 
 @pytest.mark.timeout(3600)
-def test_thousands_of_steps(capsys):
+def test_random_lifecycle_calls_leak_no_descriptors_threads_or_processes(capsys):
     """Some libraries keep what they open the first time, so there is a run before the count."""
     run(5)
     time.sleep(3.0)

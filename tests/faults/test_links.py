@@ -81,7 +81,7 @@ def round_trip(peer, size=1, patience=PATIENCE):
     return time.monotonic() - began
 
 
-def test_plain_links_are_quick(talks):
+def test_links_without_faults_have_low_latency(talks):
     assert all(round_trip(peer) < 0.02 for peer in talks.values())
 
 
@@ -93,7 +93,7 @@ def test_slow_links_delay_both_ways(links, talks):
     assert all(round_trip(peer) < 0.02 for peer in talks.values())
 
 
-def test_lossy_links_lose_some(links, talks):
+def test_lossy_links_drop_some_packets(links, talks):
     links.slow((0.0, 0.0), 0.2, seed=1)
     for peer in talks.values():
         times = [round_trip(peer, patience=10.0) for _ in range(12)]
@@ -102,7 +102,7 @@ def test_lossy_links_lose_some(links, talks):
 
 
 @pytest.mark.parametrize("lost", [[(1, 2)], [(2, 1)], [(CLIENTS, 1)], [(1, CLIENTS)]])
-def test_a_cut_loses_what_goes_that_way_only(links, talks, lost):
+def test_cut_link_blocks_only_the_connections_between_its_two_ends(links, talks, lost):
     for source, target in lost:
         links.cut(source, target)
     silent = {way for way, peer in talks.items() if round_trip(peer) > PATIENCE}

@@ -96,7 +96,7 @@ def test_holders_never_overlap(database, capsys):
 
 
 @pytest.mark.timeout(300)
-def test_the_log_stays_short_although_nothing_is_written(database):
+def test_log_is_compacted_when_it_holds_only_lock_entries(database):
     """Each lock adds an empty entry. A member that has missed too many copies the files."""
     with LocalCluster(3, kept_log=1 << 20) as cluster:
         leader = cluster.leader_index()

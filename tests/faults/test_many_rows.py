@@ -43,7 +43,9 @@ def check(found: list[int], error: Error | None, *, autocommit: bool) -> None:
 
 @pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("failover", ["outcome", "raise"])
-def test_a_leader_that_is_killed(autocommit: bool, failover: str) -> None:
+def test_executemany_reports_its_true_outcome_when_the_leader_is_killed(
+    autocommit: bool, failover: str
+) -> None:
     options = {"autocommit": autocommit, "failover": failover}
     outcomes: Counter[str] = Counter()
     rows = [(1, key) for key in range(1, ROWS + 1)]

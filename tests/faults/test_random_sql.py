@@ -170,7 +170,9 @@ class Heckler:
 
 
 @pytest.mark.timeout(SECONDS * 2 + 120)
-def test_random_sql(database, tmp_path, capsys):
+def test_random_sql_gives_the_results_of_sqlite_while_leaders_are_killed(
+    database, tmp_path, capsys
+):
     chance, stop = random.Random(SEED), threading.Event()
     speaker, count, repeats = Speaker(chance), 0, 0
     with LocalCluster(3) as cluster, ThreadPoolExecutor() as pool:

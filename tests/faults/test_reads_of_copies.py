@@ -105,7 +105,7 @@ def lose_members(cluster):
     return faults
 
 
-def test_reads_of_copies_are_right():
+def test_replica_reads_stay_consistent_while_members_fail():
     with LocalCluster(3) as cluster:
         target = Target(cluster.addresses, DATABASE, {"timeout": 60})
         workload = Harder(target, seed=random.getrandbits(32), clients=COMPARER + 1)

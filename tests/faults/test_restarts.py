@@ -75,7 +75,7 @@ def start(service, address, *arguments):
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("load", ["idle", "busy"])
-def test_restarts_in_a_loop(load, tmp_path, database):
+def test_repeated_service_restarts_lose_no_write_and_no_member(load, tmp_path, database):
     with ExitStack() as stack:
         ports = [stack.enter_context(reserve_port()).getsockname()[1] for _ in range(3)]
         addresses = [f"127.0.0.1:{port}" for port in ports]

@@ -111,13 +111,13 @@ def check(database):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", ["sync", "aio"])
-def test_members_restart_one_after_the_other(driver, check):
+def test_rolling_restart_pauses_writes_only_briefly(driver, check):
     with LocalCluster(3) as cluster:
         assert max(check("restarts", cluster, driver, ROUNDS)) < LONGEST_GAP
 
 
 @pytest.mark.timeout(900)
-def test_members_restart_beside_one_of_another_program(database):
+def test_restarts_beside_a_plain_libdqlite_member_pause_writes_only_briefly(database):
     """That one answers a new leader on its connection to the earlier process, so it is not heard.
 
     When the old leader has stopped, each commit needs that answer.
@@ -142,7 +142,7 @@ def test_members_restart_beside_one_of_another_program(database):
 @pytest.mark.upgrade
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", ["sync", "aio"])
-def test_members_of_another_program_are_replaced(driver, check):
+def test_plain_libdqlite_members_are_replaced_by_ours_without_losing_writes(driver, check):
     """With the directories as they are."""
     with LocalCluster(3, launcher=plain(), **PATIENT) as cluster:
         check("other members", cluster, driver, 1, **PATIENT)

@@ -70,7 +70,7 @@ def pairs_of_the_new_authority(cluster, rotation, writers):
 @pytest.mark.parametrize(
     "change", [pairs_under_load, authority_under_load, pairs_of_the_new_authority]
 )
-def test_rotation_under_load(secured, database, change):
+def test_certificate_rotation_under_load_loses_no_write(secured, database, change):
     cluster, rotation = secured
     target = Target(cluster.addresses, database, rotation.clients.files.client_options)
     with Writers(target) as writers:

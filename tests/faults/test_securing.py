@@ -48,7 +48,7 @@ class Operator:
 
 
 @pytest.mark.timeout(600)
-def test_open_secured_rotated_and_a_killed_leader(tmp_path):
+def test_securing_a_live_cluster_and_rotating_its_secrets_loses_no_write(tmp_path):
     password_file = tmp_path / "password"
     with ExitStack() as stack:
         hosts = Hosts(3, tmp_path, stack, adjust_interval=2.0, restart=0)

@@ -25,7 +25,9 @@ LONGEST_DELAY = 3.0
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("trials", "has_tls"), [(100, False), (30, True)])
-def test_one_cluster_whatever_the_order(tmp_path, capsys, certificates, trials, has_tls):
+def test_members_form_one_cluster_in_any_start_order(
+    tmp_path, capsys, certificates, trials, has_tls
+):
     tls = certificates.member() if has_tls else None
     with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
         starts = [pool.submit(one_start, tmp_path / str(each), tls) for each in range(trials)]

@@ -178,7 +178,7 @@ def faults(machines, visitors, chance):
 
 @pytest.mark.timeout(600 * ROUNDS)
 @pytest.mark.parametrize("hosting", ["app", "url"])
-def test_workers_come_and_go_under_load(tmp_path, capsys, hosting):
+def test_replacing_and_killing_web_workers_under_load_loses_no_write(tmp_path, capsys, hosting):
     with ExitStack() as stack:
         machines = [Machine(tmp_path / f"machine{number}", hosting) for number in range(3)]
         addresses = [each.address for each in machines]

@@ -17,7 +17,7 @@ from tests.fuzz.targets import TARGETS
 pytestmark = pytest.mark.slow
 
 
-def test_every_target_can_be_run():
+def test_fuzz_runner_lists_every_target():
     assert TARGETS.keys() == NAMES.keys()
 
 
@@ -29,12 +29,12 @@ def test_every_target_can_be_run():
         for name, seed in seeds.items()
     ],
 )
-def test_what_was_found(target, seed):
+def test_inputs_that_once_failed_now_pass(target, seed):
     TARGETS[target](seed)
 
 
 @pytest.mark.parametrize("name", list(TARGETS))
-def test_what_hypothesis_makes_up(name):
+def test_targets_pass_on_inputs_generated_by_hypothesis(name):
     @settings(max_examples=100)
     @given(st.binary(max_size=200))
     def run(data):
@@ -45,11 +45,11 @@ def test_what_hypothesis_makes_up(name):
 
 @settings(max_examples=200)
 @given(st.sampled_from([APART, DERIVED]), st.binary(min_size=1, max_size=60))
-def test_statements_that_sqlite_mostly_takes(kind, choices):
+def test_classifier_agrees_with_sqlite_on_generated_statements(kind, choices):
     TARGETS["statements"](bytes([kind]) + choices)
 
 
-def test_the_oracle_compiles():
+def test_sqlite_oracle_compiles_a_valid_statement():
     judge = Judge()
     judge.judge(sentence(raw("WITH c AS (SELECT 1) DELETE FROM t")))
     assert judge.compiled == 1
@@ -67,7 +67,7 @@ def test_the_oracle_compiles():
         ("SELECT ?", {"slots": 2}),
     ],
 )
-def test_a_broken_classifier_is_found_out(sql, change, monkeypatch):
+def test_fuzzer_detects_a_broken_statement_classifier(sql, change, monkeypatch):
     def classify(text):
         return sql_module.classify(text)._replace(**change)
 
@@ -76,7 +76,7 @@ def test_a_broken_classifier_is_found_out(sql, change, monkeypatch):
         Judge().judge(sql)
 
 
-def test_a_decoder_that_differs_is_found_out(monkeypatch):
+def test_fuzzer_detects_differing_row_decoders(monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.wire.pyrows.decode", lambda *_: True)
     with pytest.raises(AssertionError):
         TARGETS["rows"](b"\1" + b"\xff" * 8)

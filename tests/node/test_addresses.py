@@ -54,7 +54,7 @@ def deaf():
         ("[fe80::1%eth0]:80", ("fe80::1%eth0", 80)),
     ],
 )
-def test_addresses(address, parts):
+def test_valid_addresses_split_into_host_and_port(address, parts):
     assert split_address(check_address(address)) == parts
 
 
@@ -62,13 +62,13 @@ def test_addresses(address, parts):
     "address", ["", "host", "host:", "host:x", "host:0", "host:65536", "::1:80", "[::1]", "[::1]80",
                 "[host]:1", "h:1:2", "host:-1", "host:²", "@name"]
 )  # fmt: skip
-def test_what_is_no_address(address):
+def test_malformed_addresses_are_refused(address):
     with pytest.raises(NodeError):
         check_address(address)
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "[::]:1", ":1", "*:1"])
-def test_what_cannot_be_advertised(address):
+def test_advertising_a_wildcard_address_is_refused_with_a_hint(address):
     with pytest.raises(NodeError) as caught:
         check_advertised(address)
     assert caught.value.hint
@@ -83,11 +83,11 @@ def test_what_cannot_be_advertised(address):
         ("@name", "@name"),
     ],
 )
-def test_numeric_addresses(address, numeric):
+def test_addresses_are_converted_to_numeric_form(address, numeric):
     assert numeric_address(address) == numeric
 
 
-def test_a_dialled_descriptor(listener):
+def test_dialled_socket_is_blocking_with_nodelay_and_cloexec(listener):
     descriptor = Dialer(2.0, allow)(address_of(listener))
     with socket.socket(fileno=descriptor) as ours, listener.accept()[0]:
         assert ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
@@ -95,14 +95,14 @@ def test_a_dialled_descriptor(listener):
         assert fcntl.fcntl(descriptor, fcntl.F_GETFD) & fcntl.FD_CLOEXEC
 
 
-def test_names_are_dialled():
+def test_dialer_resolves_host_names():
     with socket.create_server(("127.0.0.1", 0)) as server:
         descriptor = Dialer(2.0, allow)(f"localhost:{server.getsockname()[1]}")
         assert descriptor is not None
         os.close(descriptor)
 
 
-def test_a_failure_is_kept_and_logged_once(port, own_log):
+def test_dial_failure_is_recorded_and_logged_once(port, own_log):
     own_log.set_level(logging.INFO, "dqlite_node")
     dial = Dialer(2.0, allow)
     address = f"127.0.0.1:{port}"
@@ -117,13 +117,13 @@ def test_a_failure_is_kept_and_logged_once(port, own_log):
 
 
 @pytest.mark.parametrize("address", ["nonsense", "no-such-host.invalid:1", "\0:1"])
-def test_nothing_is_raised(address):
+def test_dialer_returns_none_instead_of_raising(address):
     dial = Dialer(2.0, allow)
     assert dial(address) is None
     assert address in dial.failures
 
 
-def test_the_timeout(deaf):
+def test_dialer_times_out_on_an_unresponsive_peer(deaf):
     dial = Dialer(0.2, allow)
     started = time.monotonic()
     assert dial(deaf) is None

@@ -36,7 +36,7 @@ def hosts(hosts):
     return partial(hosts, **STEADY)
 
 
-def test_one_after_the_other(hosts, eventually):
+def test_apps_started_in_reverse_order_form_one_cluster(hosts, eventually):
     """The one that may found the cluster comes last."""
     three = hosts(3)
     apps = [three.make(number) for number in (2, 1, 0)]
@@ -49,7 +49,7 @@ def test_one_after_the_other(hosts, eventually):
 
 
 @pytest.mark.release
-def test_upkeep_goes_on_when_its_file_cannot_be_written(hosts, eventually):
+def test_cluster_yaml_is_updated_after_a_temporary_write_error(hosts, eventually):
     two = hosts(2)
     first = two.make(0, bootstrap=True)
     first.start()
@@ -67,7 +67,7 @@ def test_upkeep_goes_on_when_its_file_cannot_be_written(hosts, eventually):
     eventually(lambda: members.is_file() and len(yaml.safe_load(members.read_text())) == 2)
 
 
-def test_the_only_member_takes_another_address(hosts):
+def test_sole_member_can_change_its_address(hosts):
     two = hosts(2)
     with two.make(0, cluster=[]) as app:
         write(app, "kept")
@@ -75,7 +75,7 @@ def test_the_only_member_takes_another_address(hosts):
         assert read(moved) == ["kept"]
 
 
-def test_another_address_is_refused(hosts):
+def test_member_of_a_cluster_cannot_change_its_address(hosts):
     two = hosts(2)
     for app in two.start():
         app.close(0)
@@ -85,7 +85,7 @@ def test_another_address_is_refused(hosts):
     assert caught.value.hint
 
 
-def test_other_functions_than_the_leaders_are_logged(hosts, eventually, caplog):
+def test_functions_that_differ_from_the_leaders_are_logged(hosts, eventually, caplog):
     two = hosts(2)
     functions = ["title/1=tests.support.sqlfunctions:title"]
     extensions = [sqlite_vec.loadable_path()]
@@ -97,7 +97,7 @@ def test_other_functions_than_the_leaders_are_logged(hosts, eventually, caplog):
         assert not client.databases()  # the question leaves none behind
 
 
-def test_a_lost_directory_founds_nothing_while_the_others_are_down(hosts, eventually):
+def test_wiped_member_does_not_bootstrap_while_the_others_are_down(hosts, eventually):
     """After a power cut, the machine with a new disk is up first."""
     three = hosts(3)
     three.start(handover_timeout=600)
@@ -117,7 +117,7 @@ def test_a_lost_directory_founds_nothing_while_the_others_are_down(hosts, eventu
 
 
 @pytest.mark.parametrize("given", [None, float("inf")])
-def test_a_handover_may_take_any_time(hosts, given):
+def test_handover_timeout_may_be_infinite(hosts, given):
     (app,) = hosts(1).start(handover_timeout=float("inf"))
     app.close(given)
     assert not app.node.is_running
@@ -131,7 +131,7 @@ def test_closing_without_time_for_a_handover_does_not_kill_the_member(hosts, sec
     assert not app.node.is_running
 
 
-def test_a_member_alone_waits_and_says_for_whom(hosts, eventually):
+def test_lone_member_waits_and_names_the_missing_peer(hosts, eventually):
     two = hosts(2)
     app = two.make(1)
     app.start()
@@ -147,7 +147,7 @@ def test_a_member_alone_waits_and_says_for_whom(hosts, eventually):
     two.start()
 
 
-def test_the_second_of_two_may_found_and_the_other_keeps_a_copy(hosts, eventually):
+def test_second_of_two_may_bootstrap_and_the_first_becomes_a_standby(hosts, eventually):
     two = hosts(2)
     apps = [two.make(0, bootstrap=False), two.make(1, bootstrap=True)]
     for app in apps:
@@ -206,7 +206,7 @@ def test_close_hands_over_lead_and_vote(hosts, eventually):
     eventually(lambda: four.roles(rest) == roles)
 
 
-def test_one_of_two_voters_stops_before_the_leader_has_changed_its_role(hosts):
+def test_stopping_one_of_two_voters_keeps_the_quorum(hosts):
     """As when two of three are stopped and removed without a pause. The quorum stays."""
     slow = {
         "process.role_thread.LEADER_TICK": 600,
@@ -233,7 +233,7 @@ def test_a_removed_member_stays_out(hosts):
     assert three.roles()[follower] is None
 
 
-def test_a_crashed_engine_is_no_end(hosts, eventually):
+def test_app_works_again_after_its_member_is_killed_and_restarted(hosts, eventually):
     one = hosts(1)
     app = one.make(0, weight=3)
     app.start()
@@ -248,7 +248,7 @@ def test_a_crashed_engine_is_no_end(hosts, eventually):
         eventually(lambda: client.describe(app.address).weight == 3)
 
 
-def test_an_engine_for_sqlalchemy(hosts):
+def test_app_creates_a_working_sqlalchemy_engine(hosts):
     app = hosts(1).make(0)
     with app:
         app.ready()
@@ -268,7 +268,7 @@ def wipe(app):
         path.write_bytes(text)
 
 
-def test_damaged_files_are_told(hosts):
+def test_damaged_yaml_files_prevent_the_start(hosts):
     one = hosts(1)
     with one.make(0) as app:
         app.ready()
@@ -287,7 +287,7 @@ def test_data_without_identity_is_refused(hosts):
         one.make(0).start()
 
 
-def test_a_founder_that_got_no_further_than_its_files(hosts):
+def test_cluster_forms_after_an_interrupted_bootstrap(hosts):
     """It was killed after it had decided to found a cluster, and before it started."""
     two = hosts(2)
     with two.make(0, cluster=[]) as app:
@@ -296,7 +296,7 @@ def test_a_founder_that_got_no_further_than_its_files(hosts):
     two.start()
 
 
-def test_calls_at_the_wrong_time(hosts):
+def test_lifecycle_calls_in_the_wrong_state_raise(hosts):
     one = hosts(1)
     app = one.make(0)
     with pytest.raises(NodeNotRunningError):
@@ -323,13 +323,13 @@ def test_calls_at_the_wrong_time(hosts):
         {"address": "0.0.0.0:9001"},
     ],
 )
-def test_impossible_arguments(tmp_path, options):
+def test_invalid_arguments_are_refused(tmp_path, options):
     with pytest.raises(NodeError):
         App(**{"data_dir": tmp_path, "address": "127.0.0.1:9001", **options})
 
 
 @pytest.mark.parametrize(("call", "delay"), [("start", 0.2), ("close", 0.05)])
-def test_a_signal_handler_may_close(hosts, eventually, call, delay):
+def test_app_can_be_closed_from_a_signal_handler(hosts, eventually, call, delay):
     app = hosts(1).make(0)
     before = signal.signal(signal.SIGALRM, lambda *_: app.close())
     try:
@@ -364,7 +364,7 @@ def three(module_three, eventually):
     return module_three
 
 
-def test_all_at_once_make_one_cluster(three):
+def test_apps_started_together_form_one_cluster(three):
     assert len({app.id for app in three.apps}) == 3
     assert all(app.is_ready and app.node.is_running for app in three.apps)
     for number, app in enumerate(three.apps):
@@ -372,7 +372,7 @@ def test_all_at_once_make_one_cluster(three):
     assert [read(app) for app in three.apps] == [["book 0", "book 1", "book 2", "kept"]] * 3
 
 
-def test_the_files_are_those_of_go_dqlite(three, eventually):
+def test_yaml_files_have_the_format_of_go_dqlite(three, eventually):
     members = [{"ID": app.id, "Address": app.address, "Role": 0} for app in three.apps]
 
     def content(path):
@@ -390,7 +390,7 @@ def test_the_files_are_those_of_go_dqlite(three, eventually):
 
 
 @pytest.mark.parametrize("lost", [0, 2])
-def test_a_lost_directory_joins_anew(three, lost, eventually):
+def test_wiped_member_rejoins_with_a_new_id(three, lost, eventually):
     earlier, rows = three.apps[lost].id, read(three.apps[1])
     three.lose(lost)
     (app,) = three.start([lost])
@@ -399,7 +399,7 @@ def test_a_lost_directory_joins_anew(three, lost, eventually):
     assert read(app) == rows
 
 
-def test_a_directory_with_only_its_files_joins_anew(three, eventually):
+def test_member_that_lost_only_its_log_rejoins_with_a_new_id(three, eventually):
     """Its log is lost: as the same voter as before, it could vote rows away."""
     app = three.apps[0]
     earlier, rows = app.id, read(app)
@@ -411,7 +411,7 @@ def test_a_directory_with_only_its_files_joins_anew(three, eventually):
     assert read(app) == rows
 
 
-def test_close_leaves_a_leader_and_a_restart_needs_no_list(three):
+def test_close_hands_over_leadership_and_restart_needs_no_member_list(three):
     ids, rows, leader = [app.id for app in three.apps], read(three.apps[1]), three.leader()
     three.apps[leader].close()
     with three.apps[leader - 1].client() as client:

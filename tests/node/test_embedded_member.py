@@ -105,7 +105,7 @@ def test_the_last_close_stops_the_member(start):
     assert not is_process(pid)
 
 
-def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(
+def test_member_outlives_its_starter_and_ends_when_the_last_process_is_killed(
     other_user, addresses, eventually
 ):
     starter, pid = other_user(addresses[0])
@@ -140,7 +140,7 @@ for number in range(2):
     assert names(start(directory=shutil.copytree(data, tmp_path / "copy"))) == [0, 1]
 
 
-def test_a_close_without_a_start_neither_starts_nor_takes_away_a_member(start, data, addresses):
+def test_closing_an_unstarted_app_neither_starts_nor_stops_a_member(start, data, addresses):
     App(data).close()
     assert not data.exists()
     with Node(addresses[0], data) as node:
@@ -155,7 +155,7 @@ def test_a_close_without_a_start_neither_starts_nor_takes_away_a_member(start, d
 
 @pytest.mark.crashes
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
-def test_any_user_starts_it_again(other_user, start, eventually, number):
+def test_any_attached_process_restarts_a_dead_member(other_user, start, eventually, number):
     starter, pid = other_user()
     app = start()
     add(app, "tea")
@@ -166,7 +166,7 @@ def test_any_user_starts_it_again(other_user, start, eventually, number):
 
 
 @pytest.mark.parametrize("is_last", [True, False])
-def test_a_destructor_may_close_it_while_python_exits(start, data, eventually, is_last):
+def test_app_can_be_closed_by_a_destructor_at_interpreter_exit(start, data, eventually, is_last):
     script = """
 import sys
 from dqlite_node import App
@@ -187,7 +187,7 @@ print(store.app.node.pid)
         eventually(lambda: not is_process(pid))
 
 
-def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
+def test_node_and_app_cannot_share_a_directory(start, data, addresses, monkeypatch):
     monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     with Node(addresses[0], data), pytest.raises(NodeStartError, match="in use"):
         start(addresses[0])
@@ -196,14 +196,14 @@ def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
         Node(addresses[0], data).start()
 
 
-def test_a_node_follows_a_member_that_nobody_uses(data, addresses):
+def test_node_takes_over_the_directory_of_an_abandoned_member(data, addresses):
     script = "import os, sys, dqlite_node; dqlite_node.App(*sys.argv[1:]).start(); os._exit(0)"
     run(script, data, addresses[0])
     with Node(addresses[0], data) as node:
         node.wait_ready()
 
 
-def test_its_log_reaches_each_user(other_user, start, data, caplog, eventually):
+def test_member_log_reaches_an_attached_process(other_user, start, data, caplog, eventually):
     other_user()
     app = start()
     with open(f"/proc/{app.node.pid}/fd/2", "ab") as log:
@@ -212,7 +212,7 @@ def test_its_log_reaches_each_user(other_user, start, data, caplog, eventually):
     eventually(lambda: line in caplog.record_tuples)
 
 
-def test_other_options_are_told_and_applied_after_the_old_users(start, caplog, eventually):
+def test_changed_options_are_logged_and_applied_once_the_old_apps_close(start, caplog, eventually):
     old, new = start(statement_timeout=5), start(statement_timeout=7)
     assert "runs with statement_timeout=5, not 7" in caplog.text
     add(new, "tea")
@@ -230,14 +230,14 @@ def test_an_option_with_its_default_value_is_applied(start, caplog, eventually):
     eventually(lambda: new.node.known_cluster.options["roles"]["voters"] == 3)
 
 
-def test_another_release_is_told(start, caplog, monkeypatch):
+def test_attaching_to_a_member_of_another_release_is_logged(start, caplog, monkeypatch):
     start()
     monkeypatch.setattr("dqlite_node.control.supervisor.__version__", "99.0")
     start()
     assert f"release {dqlite_dbapi.__version__}, not 99.0" in caplog.text
 
 
-def test_another_address_is_refused(start, addresses, monkeypatch):
+def test_attaching_with_a_different_address_is_refused(start, addresses, monkeypatch):
     monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.0)
     start(addresses[0])
     with pytest.raises(NodeStartError, match=f"{addresses[0]}', not '{addresses[1]}"):
@@ -245,7 +245,9 @@ def test_another_address_is_refused(start, addresses, monkeypatch):
 
 
 @pytest.mark.crashes
-def test_a_user_without_options_keeps_those_of_the_member(start, addresses, eventually):
+def test_app_without_options_restarts_the_member_with_its_previous_options(
+    start, addresses, eventually
+):
     first, bare = start(addresses[0], statement_timeout=5), start()
     pid = first.node.pid
     first.close()
@@ -268,7 +270,7 @@ def test_the_same_directory_grows_into_a_cluster(start, addresses, tmp_path, eve
         start(directory=tmp_path / "2")
 
 
-def test_two_with_data_are_never_merged(start, addresses, tmp_path):
+def test_two_directories_with_data_are_never_merged(start, addresses, tmp_path):
     for name in ("a", "b"):
         with App(tmp_path / name) as alone:
             add(alone, name)
@@ -283,7 +285,7 @@ def test_two_with_data_are_never_merged(start, addresses, tmp_path):
             assert names(alone) == rows
 
 
-def test_an_only_member_turns_private_and_back(start, data, addresses):
+def test_sole_member_switches_between_network_and_private_address(start, data, addresses):
     with Node(addresses[0], data, node_id=1) as node:
         node.wait_ready()
     add(private := start(), "tea")
@@ -296,7 +298,7 @@ def test_an_only_member_turns_private_and_back(start, data, addresses):
         assert db.execute("SELECT name FROM item").fetchall() == [("tea",)]
 
 
-def test_bootstrap_replaces_a_member_that_waits(start, addresses):
+def test_app_with_bootstrap_takes_over_from_a_member_waiting_for_peers(start, addresses):
     waiting, founder = (
         start(addresses[0], addresses),
         start(addresses[0], addresses, bootstrap=True),
@@ -305,7 +307,9 @@ def test_bootstrap_replaces_a_member_that_waits(start, addresses):
     founder.ready()
 
 
-def test_a_module_of_functions_that_starts_the_member(start, data, tmp_path, monkeypatch):
+def test_functions_module_that_starts_its_own_member_fails_instead_of_hanging(
+    start, data, tmp_path, monkeypatch
+):
     code = f"import dqlite_node; dqlite_node.App({str(data)!r}).start()"
     (tmp_path / "starts_it.py").write_text(code)
     monkeypatch.syspath_prepend(tmp_path)
@@ -347,7 +351,7 @@ def test_a_member_ends_when_its_directory_is_deleted(start, data, eventually):
     eventually(lambda: not app.node.is_running and app.node.trouble)
 
 
-def test_a_url_begins_anew_in_a_deleted_directory(data):
+def test_restart_after_the_directory_is_deleted_gives_an_empty_database(data):
     with closing(SharedMember(data)) as member:
         member.start()
         pid = member.pid
@@ -361,7 +365,7 @@ def test_a_url_begins_anew_in_a_deleted_directory(data):
 
 
 @pytest.mark.parametrize("options", [{"votes": 3}, {"voters": 2}, {"cluster": ["127.0.0.1:1"]}])
-def test_wrong_options_of_a_url(data, options):
+def test_invalid_url_options_are_refused_before_the_directory_is_created(data, options):
     with pytest.raises(NodeError, match=next(iter(options))):
         SharedMember(data, **options).start()
     assert not data.exists()
@@ -380,7 +384,9 @@ print(*sys.modules)
 
 
 @pytest.mark.parametrize("kind", ["connect", "engine", "client"])
-def test_what_an_app_has_made_keeps_it(data, kind, eventually):
+def test_connections_clients_and_engines_keep_the_member_alive_without_the_app(
+    data, kind, eventually
+):
     app = App(data)
     app.start()
     node = app.node.pid
@@ -406,7 +412,7 @@ def test_the_url_leads_to_the_database(start, addresses):
     engine.dispose()
 
 
-def test_asyncio(data):
+def test_app_works_with_async_with_and_an_async_engine(data):
     async def main():
         async with App(data) as app:
             engine = app.async_engine("shop")
@@ -422,7 +428,9 @@ def test_asyncio(data):
     ("options", "arguments", "seconds"),
     [({}, (), 10), ({"handover_timeout": 1}, (), 1), ({"handover_timeout": 1}, (10.0,), 10)],
 )
-def test_close_uses_the_option_for_the_handover(start, monkeypatch, options, arguments, seconds):
+def test_close_uses_the_given_or_configured_handover_timeout(
+    start, monkeypatch, options, arguments, seconds
+):
     app, stop, given = start(**options), MemberProcess.stop, []
     monkeypatch.setattr(MemberProcess, "stop", lambda *a: (given.append(a[2]), stop(*a)))
     app.close(*arguments)
@@ -465,7 +473,7 @@ with App(sys.argv[1]) as app:
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_only_the_owner_gets_in_and_root_leaves_it_the_files():
+def test_member_run_by_root_refuses_other_users_and_preserves_file_ownership():
     script = """
 import os, sys, encodings.idna, dqlite_dbapi
 address, user, seconds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])

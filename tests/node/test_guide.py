@@ -41,7 +41,7 @@ def three(tmp_path_factory):
 # --- Node -----------------------------------------------------------------------------------------
 
 
-def test_a_node_is_made_by_position_and_not_started(machines):
+def test_node_takes_positional_arguments_and_does_not_start_by_itself(machines):
     one = machines(1)
     node = Node(one.addresses[0], one.folders[0])
     assert not node.is_running
@@ -51,7 +51,7 @@ def test_a_node_is_made_by_position_and_not_started(machines):
     assert node.id > 0
 
 
-def test_the_smallest_program(machines, database):
+def test_single_node_writes_reads_and_keeps_its_id(machines, database):
     one = machines(1)
     with one.node(0, None) as node:
         assert node.is_running
@@ -64,7 +64,7 @@ def test_the_smallest_program(machines, database):
     assert one.node(0).id == node.id
 
 
-def test_any_address_cannot_be_advertised():
+def test_wildcard_address_cannot_be_advertised():
     with pytest.raises(NodeError) as caught:
         Node("0.0.0.0:9001", "/nowhere")
     assert caught.value.hint
@@ -74,7 +74,7 @@ def test_any_address_cannot_be_advertised():
 
 @pytest.mark.release
 @pytest.mark.parametrize("order", [[2, 1, 0], [1, 0, 2]])
-def test_one_cluster_in_any_order(machines, order):
+def test_nodes_form_one_cluster_in_any_start_order(machines, order):
     here = machines(3)
     for number in order:
         node = here.node(number)
@@ -89,7 +89,7 @@ def test_one_cluster_in_any_order(machines, order):
     assert {member.id for member in members} == {node.id for node in here.nodes}
 
 
-def test_the_first_waits_for_the_others_unless_it_is_told_not_to(machines, database, eventually):
+def test_first_node_waits_for_the_others_unless_bootstrap_is_set(machines, database, eventually):
     here = machines(3)
     node = here.node(0)
     node.start()
@@ -105,7 +105,7 @@ def test_the_first_waits_for_the_others_unless_it_is_told_not_to(machines, datab
     assert node.exec("CREATE TABLE t (a INTEGER)") == (0, 0)
 
 
-def test_a_lost_directory_founds_no_second_cluster(machines, database):
+def test_wiped_node_does_not_bootstrap_a_second_cluster(machines, database):
     """The first of the list has lost its directory; it joins the cluster of the others.
 
     If they have no leader, and the only one left is frozen, it waits.
@@ -152,7 +152,7 @@ def test_every_node_takes_writes(three, database):
         assert node.query("SELECT count(*) AS n FROM t WHERE b IS NULL") == [{"n": 2}]
 
 
-def test_a_transaction_across_calls(three, database):
+def test_transaction_spans_calls_and_is_isolated_until_commit(three, database):
     node, other = three[1], three[2]
     for each in (node, other):
         each.open_db(database)
@@ -168,7 +168,7 @@ def test_a_transaction_across_calls(three, database):
         assert other.query("SELECT count(*) AS n FROM t") == [{"n": count}]
 
 
-def test_several_databases(three, database):
+def test_open_db_switches_between_separate_databases(three, database):
     node = three[0]
     for name in ("one", "two"):
         node.open_db(f"{name}_{database}")
@@ -179,7 +179,9 @@ def test_several_databases(three, database):
 
 
 @pytest.mark.parametrize("consistency", ["leader", "strong", "linearizable", "stale"])
-def test_consistencies(three, database, consistency, eventually):
+def test_every_node_answers_queries_at_each_consistency_level(
+    three, database, consistency, eventually
+):
     for node in three:
         node.open_db(database)
     three[0].exec("CREATE TABLE t (a INTEGER)")
@@ -199,7 +201,7 @@ def has_copy(node):
         return False
 
 
-def test_wrong_use_of_sql(three, machines, database):
+def test_misuse_of_the_sql_methods_raises(three, machines, database):
     with pytest.raises(NodeError):
         three[0].query("SELECT 1", consistency="none")
     with pytest.raises(DqliteError):
@@ -216,7 +218,7 @@ def test_wrong_use_of_sql(three, machines, database):
 # --- Client ---------------------------------------------------------------------------------------
 
 
-def test_the_client(three):
+def test_client_lists_members_reports_health_and_transfers_leadership(three):
     addresses = [node.address for node in three]
     with Client([addresses[2]]) as client:
         assert client.leader() in addresses
@@ -233,7 +235,7 @@ def test_the_client(three):
             assert client.describe(node.address).failure_domain == 0
 
 
-def test_members_by_hand(machines):
+def test_client_adds_and_removes_members_manually(machines):
     """Without a list: number the nodes, and add them to the first one's cluster."""
     here = machines(3, **STEADY)
     nodes = [here.node(number, number + 1) for number in range(3)]
@@ -250,7 +252,7 @@ def test_members_by_hand(machines):
             client.remove(2)
 
 
-def test_no_leader_is_told_in_time(machines):
+def test_client_raises_no_leader_within_its_timeout(machines):
     addresses = machines(2).addresses
     started = time.monotonic()
     with Client(addresses, timeout=0.5) as client, pytest.raises(NoLeaderError):
@@ -279,12 +281,12 @@ def test_no_leader_is_told_in_time(machines):
         (ClusterError, [ClusterJoinError, ClusterQuorumLostError]),
     ],
 )
-def test_the_tree(parent, children):
+def test_exception_classes_have_the_expected_hierarchy(parent, children):
     assert all(issubclass(child, parent) for child in children)
     assert issubclass(ClusterQuorumLostError, NoLeaderError)
 
 
-def test_errors_of_a_client():
+def test_unreachable_member_and_closed_client_raise_distinct_errors():
     client = Client(["127.0.0.1:1"])
     with pytest.raises(ClientConnectionError):
         client.describe("127.0.0.1:1")

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.release
 @pytest.mark.parametrize(("count", "quorum"), [(2, 2), (3, 2), (5, 3)])
-def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, quorum):
+def test_write_without_a_quorum_raises_quorum_lost(machines, database, eventually, count, quorum):
     here = machines(count, **STEADY)
     here.node(0, sql_timeout=1.5).start()
     for number in range(1, count):
@@ -77,7 +77,7 @@ def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database, e
 
 
 @pytest.mark.release
-def test_stop_gives_leadership_away_and_close_the_vote_too(machines):
+def test_stop_hands_over_leadership_and_close_also_the_vote(machines):
     here = machines(4, network_latency_ms=300)
     nodes = here.up()
     with Client(here.addresses, timeout=30) as client:
@@ -110,7 +110,7 @@ def test_stop_gives_leadership_away_and_close_the_vote_too(machines):
         ("localhost:1", None, 0),
     ],
 )
-def test_what_is_warned_about(tmp_path, address, cluster, count):
+def test_risky_cluster_layouts_give_warnings(tmp_path, address, cluster, count):
     assert len(layout_warnings(Node(address, tmp_path, cluster=cluster)._settings)) == count
 
 

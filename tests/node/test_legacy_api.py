@@ -16,7 +16,7 @@ from dqlite_node.tls import TLSFiles, load
 pytestmark = pytest.mark.slow
 
 
-def test_modules():
+def test_old_module_paths_still_export_the_same_classes():
     assert EarlierLocalCluster is LocalCluster
     assert TLSFiles is dqlite_node.TLSFiles
 
@@ -27,7 +27,7 @@ def test_tls_load_checks_a_certificate(certificates):
         load(certificates.member("client"), "127.0.0.1:9001")
 
 
-def test_names_of_members(own_log, port, tmp_path):
+def test_old_member_options_and_attributes_still_work(own_log, port, tmp_path):
     with LocalCluster(1, in_process=True) as cluster:
         assert "in_process has no effect" in own_log.text
         cluster.members[0].wait_level(20)
@@ -46,7 +46,7 @@ def test_an_unknown_option_is_refused():
         LocalCluster(1, nothing=1)
 
 
-def test_features():
+def test_features_function_and_command_still_report_support():
     assert dqlite_node.is_recommended()
     assert all(dqlite_node.features().values())
     shown = subprocess.run(

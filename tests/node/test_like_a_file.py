@@ -72,7 +72,9 @@ def test_a_disabled_logger_shows_no_last_warning(data_dir, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_killed_script_gets_its_archive_without_a_change_of_files(data_dir, tmp_path, eventually):
+def test_commits_of_a_killed_script_are_archived_and_its_log_stays_in_place(
+    data_dir, tmp_path, eventually
+):
     (archive := tmp_path / "archive").mkdir()
     options = {"archive": str(archive), "archive_interval": 3600}
     script_in(data_dir, CREATE, INSERT, ending=ENDINGS["SIGTERM"], **options)
@@ -83,7 +85,7 @@ def test_a_killed_script_gets_its_archive_without_a_change_of_files(data_dir, tm
 
 
 @pytest.mark.slow
-def test_a_script_leaves_the_member_to_other_processes(data_dir):
+def test_exiting_script_leaves_the_member_running_for_other_processes(data_dir):
     with closing(connect(url_in(data_dir))) as db:
         db.execute(CREATE), db.execute(INSERT)
         assert script_in(data_dir, "SELECT 7").stdout == "[(7,)]\n"
@@ -115,7 +117,9 @@ def test_a_backup_that_is_moved_in_after_a_kill_stays_as_it_is(data_dir, tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.crashes
-def test_a_busy_member_does_not_write_into_what_takes_its_place(data_dir, tmp_path, eventually):
+def test_member_does_not_write_into_a_directory_swapped_in_for_its_own(
+    data_dir, tmp_path, eventually
+):
     sql_in(data_dir, CREATE, INSERT)
     saved = content_of(backup := shutil.copytree(data_dir, tmp_path / "backup"))
     with closing(SharedMember(data_dir)) as member:
@@ -132,7 +136,7 @@ def test_a_busy_member_does_not_write_into_what_takes_its_place(data_dir, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.crashes
-def test_an_open_connection_stays_with_its_data(data_dir, tmp_path, eventually):
+def test_open_connection_refuses_a_replaced_directory(data_dir, tmp_path, eventually):
     with closing(connect(url_in(data_dir), autocommit=True)) as db:
         db.execute(CREATE), db.execute(INSERT)
         pid = member_pid(data_dir)
@@ -157,7 +161,7 @@ def test_no_restart_is_planned_for_a_removed_directory(data_dir, tmp_path, event
 
 
 @pytest.mark.slow
-def test_the_member_outlives_the_link_by_which_it_was_started(data_dir, tmp_path):
+def test_member_survives_removal_of_the_symlink_that_started_it(data_dir, tmp_path):
     data_dir.mkdir()
     (link := tmp_path / "link").symlink_to(data_dir)
     with App(link), closing(connect(url_in(data_dir))) as db:
@@ -168,7 +172,7 @@ def test_the_member_outlives_the_link_by_which_it_was_started(data_dir, tmp_path
 
 
 @pytest.mark.slow
-def test_new_connections_follow_a_link(data_dir):
+def test_new_connections_follow_a_changed_symlink(data_dir):
     for name in ("blue", "green"):
         sql_in(data_dir / name, f"CREATE TABLE t AS SELECT '{name}' AS n")
     (link := data_dir / "link").symlink_to("blue")
@@ -182,7 +186,7 @@ def test_new_connections_follow_a_link(data_dir):
 
 
 @pytest.mark.slow
-def test_a_script_does_not_keep_out_the_url_with_an_address(
+def test_url_with_an_address_works_while_a_private_connection_is_open(
     data_dir, addresses, monkeypatch, caplog
 ):
     monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.0)
@@ -193,7 +197,7 @@ def test_a_script_does_not_keep_out_the_url_with_an_address(
         assert db.execute(SELECT).fetchall() == [(1,)]
 
 
-def test_the_projects_modules_hide_no_library_from_the_member(tmp_path):
+def test_project_modules_do_not_shadow_the_members_imports(tmp_path):
     for name in ("secrets", "yaml", "queue"):
         (tmp_path / f"{name}.py").write_text("KEY = 7\n")
     (tmp_path / "own.py").write_text("import secrets\ndef key(): return secrets.KEY\n")
@@ -292,7 +296,9 @@ class Twins:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("steps", [20, pytest.param(500, marks=pytest.mark.release)])
 @pytest.mark.parametrize("is_flat", [False, True], ids=["subfolder", "flat"])
-def test_scripts_between_shell_commands_see_what_sqlite_sees(tmp_path, steps, is_flat):
+def test_directory_behaves_like_an_sqlite_file_under_random_shell_commands(
+    tmp_path, steps, is_flat
+):
     """SEED=N gives other steps."""
     twins = Twins(tmp_path, int(os.environ.get("SEED", "1")) + is_flat, is_flat)
     for _ in range(steps):

@@ -120,7 +120,7 @@ def test_a_cluster_starts_where_a_login_takes_seconds(monkeypatch):
         assert cluster.leader_index() == 0
 
 
-def test_other_systems_get_no_crash(monkeypatch):
+def test_start_outside_linux_fails_with_a_docker_hint(monkeypatch):
     cluster = LocalCluster(1)
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NodeStartError, match=r"only on Linux.*docker compose"):

@@ -47,7 +47,7 @@ def test_a_started_node_is_a_cluster_of_its_own(make_node):
     assert not node.is_running
 
 
-def test_stop_and_close_may_be_repeated_and_come_first(make_node):
+def test_stop_and_close_are_idempotent_and_close_is_final(make_node):
     node = make_node()
     node.stop()
     node.start()
@@ -62,7 +62,7 @@ def test_stop_and_close_may_be_repeated_and_come_first(make_node):
         node.start()
 
 
-def test_starting_twice(make_node):
+def test_starting_a_running_node_raises(make_node):
     with make_node() as node:
         with pytest.raises(NodeAlreadyRunningError):
             node.start()
@@ -71,13 +71,13 @@ def test_starting_twice(make_node):
         assert leads(node)
 
 
-def test_the_table_of_calls_is_complete():
+def test_state_table_covers_every_call_in_every_state():
     calls = {call for call, _ in TRANSITIONS}
     assert set(TRANSITIONS) == {(call, state) for call in calls for state in NodeState}
 
 
 @pytest.mark.slow
-def test_any_order_of_calls_from_any_thread(make_node):
+def test_node_survives_random_lifecycle_calls_from_several_threads(make_node):
     node = make_node()
     calls = [node.start, node.stop, node.start, node.stop, node.kill, node.pause, node.resume]
     deadline = time.monotonic() + 2
@@ -114,7 +114,7 @@ def test_starts_and_stops_leak_no_descriptors(make_node, eventually):
     eventually(lambda: descriptors() <= before)  # other threads open and close some, too
 
 
-def test_identity_and_modes_in_the_directory(make_node, port, tmp_path):
+def test_start_writes_the_identity_file_with_private_permissions(make_node, port, tmp_path):
     node = make_node(data_dir=tmp_path / "a" / "b")
     with node:
         info = node.data_dir / "info.yaml"
@@ -136,7 +136,7 @@ def test_an_omitted_id_is_made_once_and_kept(make_node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [{"node_id": 7}, {"address": "localhost:9"}])
-def test_another_identity_is_refused(make_node, change):
+def test_directory_of_another_id_or_address_is_refused(make_node, change):
     with make_node():
         pass
     other = make_node(**change)
@@ -156,7 +156,7 @@ def test_data_without_identity_needs_an_id(make_node):
         assert leads(adopted)
 
 
-def test_one_directory_per_member(make_node, monkeypatch):
+def test_second_node_on_the_same_directory_is_refused(make_node, monkeypatch):
     monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     with make_node() as node, socket.create_server(("127.0.0.1", 0)) as other:
         second = make_node(f"127.0.0.1:{other.getsockname()[1]}", node.data_dir)
@@ -165,7 +165,7 @@ def test_one_directory_per_member(make_node, monkeypatch):
         assert leads(node)
 
 
-def test_a_taken_port(make_node, tmp_path):
+def test_port_in_use_fails_the_start_with_a_hint(make_node, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         node = make_node(address)
@@ -177,14 +177,14 @@ def test_a_taken_port(make_node, tmp_path):
         pass
 
 
-def test_an_address_that_is_not_this_machines(make_node, port):
+def test_non_local_bind_address_fails_the_start_with_a_hint(make_node, port):
     foreign = f"203.0.113.77:{port}"  # reserved for documentation
     with pytest.raises(NodeStartError, match=f"{foreign} cannot be bound") as caught:
         make_node(bind_address=foreign).start()
     assert f"use 0.0.0.0:{port} as bind_address" in caught.value.hint
 
 
-def test_an_unusable_directory(make_node, tmp_path):
+def test_unusable_directory_is_named_in_the_start_error(make_node, tmp_path):
     (tmp_path / "file").touch()
     for directory in (tmp_path / "file", tmp_path / "file" / "below", Path("/proc/none")):
         with pytest.raises(NodeStartError) as caught:
@@ -192,13 +192,13 @@ def test_an_unusable_directory(make_node, tmp_path):
         assert str(directory) in str(caught.value)
 
 
-def test_a_name_is_resolved_to_bind_it(make_node, port):
+def test_host_name_is_resolved_for_binding(make_node, port):
     with make_node(f"localhost:{port}") as node:
         assert node.bind_address == f"127.0.0.1:{port}"
         assert leads(node)
 
 
-def test_bind_addresses(make_node, port):
+def test_bind_address_can_be_corrected_after_a_failed_start(make_node, port):
     node = make_node(bind_address="no-such-host.invalid:1")
     with pytest.raises(NodeStartError):
         node.start()
@@ -231,13 +231,13 @@ def test_bind_addresses(make_node, port):
         {"cluster": ["127.0.0.1"]},
     ],
 )
-def test_impossible_arguments(tmp_path, options):
+def test_invalid_arguments_are_refused(tmp_path, options):
     arguments = {"address": "127.0.0.1:9001", "data_dir": tmp_path, **options}
     with pytest.raises(NodeError):
         Node(**arguments)
 
 
-def test_an_unknown_option(tmp_path):
+def test_unknown_option_raises_type_error(tmp_path):
     with pytest.raises(TypeError):
         Node("127.0.0.1:9001", tmp_path, no_such_option=1)
 
@@ -251,7 +251,7 @@ def test_a_damaged_directory_is_refused(make_node):
     assert "corrupt-0000000000000001-0000000000000002" in str(caught.value)
 
 
-def test_a_member_tells_its_failure_domain(make_node):
+def test_member_reports_its_failure_domain(make_node):
     with make_node(failure_domain=3) as node, Client(node.address) as client:
         client.weight(node.address, 1)
         assert client.describe(node.address).failure_domain == 3
@@ -260,7 +260,7 @@ def test_a_member_tells_its_failure_domain(make_node):
 @pytest.mark.slow
 @pytest.mark.crashes
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGABRT])
-def test_a_crash_is_told_and_survived(make_node, eventually, number):
+def test_crash_is_reported_and_the_node_can_start_again(make_node, eventually, number):
     node = make_node(restart=0)
     node.start()
     os.kill(node.pid, number)
@@ -282,7 +282,7 @@ def test_a_crash_is_told_and_survived(make_node, eventually, number):
     assert leads(node)
 
 
-def test_kill_pause_and_resume(make_node):
+def test_kill_pause_and_resume_work_only_on_a_running_node(make_node):
     node = make_node()
     for call in (node.kill, node.pause, node.resume):
         with pytest.raises(NodeNotRunningError):
@@ -302,7 +302,7 @@ def test_kill_pause_and_resume(make_node):
     assert not node.is_running
 
 
-def test_stop_while_the_callback_is_busy(tmp_path, caplog):
+def test_member_stops_cleanly_while_dialing_dead_peers(tmp_path, caplog):
     """Two of three members are down, so the last one tries to connect all the time."""
     with LocalCluster(3, directory=tmp_path, connect_timeout=600) as cluster:
         cluster.stop(0)

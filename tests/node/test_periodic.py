@@ -44,7 +44,7 @@ def test_errors_are_retried_and_not_logged_twice(caplog, monkeypatch, interval, 
 
 
 @pytest.mark.parametrize(("order", "count"), [("wake", 2), ("finish", 2), ("stop", 1)])
-def test_an_order_during_a_step_is_not_lost(order, count):
+def test_wake_or_stop_during_a_step_is_not_lost(order, count):
     steps = []
 
     def step():
@@ -63,7 +63,7 @@ def test_an_order_during_a_step_is_not_lost(order, count):
     assert len(steps) == count
 
 
-def test_no_step_begins_after_the_shared_event():
+def test_no_step_begins_after_the_stop_event_is_set():
     steps, stopping = [], threading.Event()
     task = task_of(lambda: steps.append(1) or LONG, stopping=stopping)
     task.join(LONG)  # returns at once before the start

@@ -92,7 +92,7 @@ def outside(tmp_path):
     return run
 
 
-def test_every_fixture(outside):
+def test_every_fixture_works_in_an_outside_project(outside):
     done = outside(EVERY_FIXTURE, "-p", "no:randomly")
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -107,7 +107,7 @@ def test_workers_have_members_of_their_own_with_the_given_options(outside, tmp_p
     assert len({port for each in ports for port in each}) == 2
 
 
-def test_a_session_without_it_loads_nothing(outside):
+def test_unused_plugin_imports_no_heavy_modules(outside):
     text = (
         "import sys\n"
         "def test_it(pytestconfig):\n"
@@ -119,7 +119,7 @@ def test_a_session_without_it_loads_nothing(outside):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_members_are_healed(dqlite_cluster):
+def test_heal_brings_back_paused_and_killed_members(dqlite_cluster):
     cluster = dqlite_cluster
     cluster.pause((cluster.leader_index() + 1) % 3)
     cluster.kill(cluster.leader_index())
@@ -128,7 +128,7 @@ def test_members_are_healed(dqlite_cluster):
     assert cluster.wait_leader() in cluster.addresses
 
 
-def test_members_with_a_secret(outside, tmp_path):
+def test_fixtures_work_with_a_secret_and_keep_it_out_of_the_url(outside, tmp_path):
     (tmp_path / "conftest.py").write_text(OPTIONS.format({"n": 1, "secret": "hush" * 8}))
     done = outside(
         "def test_it(dqlite_engine, dqlite_url):\n"
@@ -197,7 +197,9 @@ def test_an_unusable_test_url_is_refused_before_the_test(outside, external, monk
 
 
 @pytest.mark.parametrize("system", [MACOS, CLIENT_ONLY], ids=["macOS", "client only"])
-def test_without_members_the_error_gives_the_commands(outside, tmp_path, monkeypatch, system):
+def test_error_suggests_docker_commands_where_members_cannot_run(
+    outside, tmp_path, monkeypatch, system
+):
     imitate(system, tmp_path, monkeypatch)
     done = outside("def test_it(dqlite_url): pass")
     assert done.returncode == 1
@@ -205,7 +207,7 @@ def test_without_members_the_error_gives_the_commands(outside, tmp_path, monkeyp
     assert "export DQLITE_TEST_URL=dqlite://127.0.0.1:9001" in done.stdout
 
 
-def test_a_test_url_that_is_set_too_late_skips_nothing(outside, tmp_path, monkeypatch):
+def test_url_variable_set_too_late_fails_instead_of_skipping(outside, tmp_path, monkeypatch):
     imitate(CLIENT_ONLY, tmp_path, monkeypatch)
     done = outside(
         "import os\n"
@@ -216,7 +218,7 @@ def test_a_test_url_that_is_set_too_late_skips_nothing(outside, tmp_path, monkey
     assert "was set too late" in done.stdout
 
 
-def test_a_plugin_overrides_an_applications_url(outside, external, tmp_path, monkeypatch):
+def test_another_plugin_can_override_the_url_fixture(outside, external, tmp_path, monkeypatch):
     (tmp_path / "password").touch(0o600)
     (tmp_path / "password").write_text("hush/" * 4)
     url = f"dqlite://operator@{external.leader()}/shop?password_file=password&create=false"

@@ -47,7 +47,7 @@ def text_of(pid):
     return (folder / "cmdline").read_bytes() + (folder / "environ").read_bytes()
 
 
-def test_the_password_of_a_members_key(make_node, locked, caplog):
+def test_key_password_is_not_in_reprs_logs_or_process_details(make_node, locked, caplog):
     caplog.set_level(logging.DEBUG)
     node = make_node(tls=locked["member"])
     shown = [repr(node), str(node), repr(locked["member"])]
@@ -57,7 +57,7 @@ def test_the_password_of_a_members_key(make_node, locked, caplog):
     assert SECRET not in "".join(shown) + caplog.text
 
 
-def test_a_password_that_is_wrong(make_node, locked, caplog):
+def test_wrong_key_password_is_not_in_the_error_or_the_log(make_node, locked, caplog):
     caplog.set_level(logging.DEBUG)
     ours = locked["member"]
     node = make_node(tls=TLSFiles(ours.ca, ours.cert, ours.key, SECRET[::-1]))
@@ -68,7 +68,7 @@ def test_a_password_that_is_wrong(make_node, locked, caplog):
     assert isinstance(caught.value, NodeStartError)
 
 
-def test_the_password_in_sqlalchemys_arguments(make_node, locked, caplog):
+def test_key_password_is_not_in_sqlalchemy_reprs_or_logs(make_node, locked, caplog):
     caplog.set_level(logging.DEBUG)
     with make_node(tls=locked["member"]) as node:
         options = locked["client"].client_options
@@ -80,7 +80,7 @@ def test_the_password_in_sqlalchemys_arguments(make_node, locked, caplog):
     assert SECRET not in "".join(shown) + caplog.text
 
 
-def test_values_of_statements(single, database, caplog):
+def test_statement_parameters_are_not_in_errors_or_logs(single, database, caplog):
     """The slow log and errors contain the text of a statement, but not its parameters."""
     caplog.set_level(logging.DEBUG)
     connection = dqlite_dbapi.connect(single.addresses, database, slow_query=0.0)

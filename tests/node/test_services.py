@@ -147,12 +147,12 @@ def machines(managers, tmp_path):
 @pytest.mark.root
 @pytest.mark.programs
 @pytest.mark.timeout(300)
-def test_the_unit(machines):
+def test_systemd_cluster_starts_and_upgrades(machines):
     """Each machine finds 127.0.1.1 for its own name, and runs the same command."""
     command = re.search(r"^ExecStart=(.*?[^\\])$", PAGE.read_text(), re.M | re.S)[1]
     words = shlex.split(command.replace("\\\n", ""))
     here = machines(["db1", "db2", "db3"], [words] * 3)
-    make_secret, add_user = scripts("services.md", "test_the_unit")
+    make_secret, add_user = scripts("services.md", "test_systemd_cluster_starts_and_upgrades")
     here.shell(0, make_secret.replace("-g books", "-g root"))
     for number, service in enumerate(here.managers):
         here.start(number)
@@ -162,7 +162,9 @@ def test_the_unit(machines):
     login = {"user": "books", "password": here.shell(0, add_user).strip()}
     with here.connect(**login) as connection:
         connection.execute("CREATE TABLE book (title)")
-    before, as_usual, after, with_an_empty_directory = scripts("upgrade.md", "test_the_unit")
+    before, as_usual, after, with_an_empty_directory = scripts(
+        "upgrade.md", "test_systemd_cluster_starts_and_upgrades"
+    )
     secret = add_user.splitlines(keepends=True)[0]
     here.shell(0, secret + before)
     here.upgrade(1, as_usual.replace("dqlite-py ", f"{secret}dqlite-py "))
@@ -177,7 +179,7 @@ def test_the_unit(machines):
         service.wait_for("STOPPING=1")
 
 
-def test_an_abstract_socket_of_the_service_manager(monkeypatch, tmp_path):
+def test_systemd_notification_reaches_an_abstract_socket(monkeypatch, tmp_path):
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as inbox:
         inbox.bind(f"\0{tmp_path}")
@@ -186,7 +188,7 @@ def test_an_abstract_socket_of_the_service_manager(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["books.yaml", "backup.yaml"])
-def test_a_restricted_namespace_takes_the_manifest(name):
+def test_kubernetes_manifests_meet_the_restricted_pod_security_standard(name):
     spec = list(yaml.safe_load_all(MANIFEST.with_name(name).read_text()))[-1]["spec"]
     pod = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"]
@@ -215,11 +217,11 @@ def pods_of(machines, manifest):
 @pytest.mark.root
 @pytest.mark.programs
 @pytest.mark.timeout(300)
-def test_the_manifest(machines):
+def test_kubernetes_cluster_survives_pod_moves(machines):
     """A pod that is replaced has another IP address and the same name."""
     pods = pods_of(machines, MANIFEST.read_text())
     pods.start_all()
-    script, status = scripts("services.md", "test_the_manifest")
+    script, status = scripts("services.md", "test_kubernetes_cluster_survives_pod_moves")
     spec = list(yaml.safe_load_all(MANIFEST.read_text()))[-1]["spec"]
     secret = spec["template"]["spec"]["volumes"][0]["secret"]["secretName"]
     assert f"generic {secret} --from-file={Path(SECRET_FILE).name}=" in script
@@ -241,7 +243,7 @@ def test_the_manifest(machines):
 @pytest.mark.root
 @pytest.mark.release
 @pytest.mark.timeout(300)
-def test_a_cluster_with_short_addresses_keeps_them(machines):
+def test_pod_with_an_old_short_address_starts_only_with_that_address(machines):
     """The manifest of 0.3.0 had no namespace in its addresses."""
     pods = pods_of(machines, MANIFEST.read_text().replace("books.$(POD_NAMESPACE).svc", "books"))
     pods.start_all()

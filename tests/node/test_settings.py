@@ -18,7 +18,7 @@ from tests.support.optionpage import OPTIONS, PAGE, updated
 pytestmark = pytest.mark.slow
 
 
-def test_a_name_that_is_a_loopback_address_here(monkeypatch):
+def test_host_name_that_resolves_to_loopback_gives_a_warning(monkeypatch):
     """As Debian's installer writes it to /etc/hosts."""
     members = ("db1:9001", "db2:9001", "db3:9001")
     settings = Settings("db1:9001", "db1:9001", "", None, 1, members)
@@ -29,7 +29,7 @@ def test_a_name_that_is_a_loopback_address_here(monkeypatch):
     assert "127.0.1.1:9001" in warning
 
 
-def test_options_for_snapshots_are_accepted():
+def test_snapshot_options_are_accepted_with_a_warning():
     settings = Settings("127.0.0.1:9001", "", "", None, 1, snapshot_params=(2_000, 260_000))
     (warning,) = layout_warnings(settings)
     assert "snapshot_params" in warning
@@ -37,7 +37,7 @@ def test_options_for_snapshots_are_accepted():
 
 @pytest.mark.parametrize("name", ["cache_size", "statement_memory", "max_transaction_size"])
 @pytest.mark.parametrize("size", [0, 4096, -1, 2**63, "64M", 1e9, True])
-def test_a_wrong_size(name, size):
+def test_invalid_size_is_refused_with_the_allowed_range(name, size):
     with pytest.raises(NodeError, match=f"{name} must be from .* not {re.escape(repr(size))}"):
         Node("127.0.0.1:9001", "unused", **{name: size})
 
@@ -52,7 +52,7 @@ def test_a_number_that_would_overflow_in_the_member_is_refused(name):
 
 
 @pytest.mark.parametrize("name", [name for name in OPTIONS if OPTIONS[name].minimum is not None])
-def test_a_wrong_number_is_named_by_app_and_url(name):
+def test_app_and_url_name_an_invalid_number_in_the_error(name):
     for value in (OPTIONS[name].minimum - 1, "5", float("nan")):
         message = f"{name} must be .*, not {value!r}"
         with pytest.raises(NodeError, match=message):
@@ -74,7 +74,7 @@ def test_a_wrong_number_is_named_by_app_and_url(name):
         ("tls", True),
     ],
 )
-def test_a_wrong_value(name, value):
+def test_invalid_option_value_is_refused(name, value):
     with pytest.raises(NodeError, match=f"{name} must be"):
         App("unused", **{name: value})
 
@@ -82,7 +82,7 @@ def test_a_wrong_value(name, value):
 @pytest.mark.parametrize(
     "given", [{}, {"adjust_interval": 2, "archive": "a", "extensions": ["./e.so"], "min_free": 1}]
 )
-def test_app_and_url_ask_for_the_same_member(given):
+def test_app_and_url_produce_the_same_member_options(given):
     of_app = read_options(App("unused", **given).node._wanted_options())
     of_url = read_options(SharedMember("unused", **given)._wanted_options())
     assert of_app | {"fresh_id": 0} == of_url
@@ -94,7 +94,7 @@ def test_a_node_joins_as_a_voter():
     assert (options["join_role"], options["roles"]) == (0, None)
 
 
-def test_each_option_is_explained():
+def test_each_option_is_documented():
     page = PAGE.read_text()
     assert page == updated(page), "run python -m tests.support.optionpage"
     assert [name for name in OPTIONS if f"`{name}`" not in page] == ["dialer"]
@@ -110,7 +110,7 @@ def test_signatures_show_the_declared_defaults(owner):
 
 
 @pytest.mark.parametrize("name", ["archive", "archive_key"])
-def test_an_empty_path_switches_nothing_off(name):
+def test_empty_path_option_is_refused(name):
     with pytest.raises(NodeError, match=f"{name} is empty"):
         Node("127.0.0.1:9001", "unused", **{"archive": "folder", name: ""})
 
@@ -121,7 +121,7 @@ def test_none_stands_for_the_default(tmp_path):
     assert not app.node.is_running
 
 
-def test_an_engine_of_app_takes_nothing_from_the_variable(tmp_path, monkeypatch):
+def test_app_engine_ignores_the_dqlite_url_variable(tmp_path, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", "dqlite://other/app?timezone=utc&foreign_keys=true")
     with App(tmp_path) as app:
         engine = app.engine("app")

@@ -42,12 +42,12 @@ def test_the_public_api_is_kept(release, python_of):
         (lambda a, b=1, *, c=2, d: 0, "new: f requires the keyword d"),
     ],
 )
-def test_changes_of_a_signature(changed, found):
+def test_only_incompatible_signature_changes_are_reported(changed, found):
     broken = compare(set(of_call("f", lambda a, b=1, *, c=2: 0)), set(of_call("f", changed)))
     assert found in broken if found else not broken
 
 
-def test_a_property_that_becomes_a_method_is_a_break():
+def test_turning_a_property_into_a_method_is_a_breaking_change():
     before, now = (
         set(of_class("C", type("C", (), {"__module__": "dqlite_dbapi", "closed": closed})))
         for closed in (property(lambda self: False), lambda self: False)
@@ -55,7 +55,7 @@ def test_a_property_that_becomes_a_method_is_a_break():
     assert compare(before, now) == ["no longer true: C.closed is read without a call"]
 
 
-def test_a_renamed_variable_is_a_break():
+def test_renamed_environment_variable_is_a_breaking_change():
     before, now = (
         set(of_command("run", click.Command("run", params=[click.Option(["--url"], envvar=name)])))
         for name in ("OLD", "NEW")
@@ -63,7 +63,7 @@ def test_a_renamed_variable_is_a_break():
     assert compare(before, now) == ["no longer true: run reads the variable OLD"]
 
 
-def test_a_removed_flag_is_a_break_and_an_added_one_is_not():
+def test_removing_a_flag_is_a_breaking_change_but_adding_one_is_not():
     one, both = (
         set(of_command("run", click.Command("run", params=[click.Option(names)])))
         for names in (["--dir"], ["--dir", "--data-dir"])

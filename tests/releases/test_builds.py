@@ -18,7 +18,7 @@ def test_the_interpreter_imports_the_release(last_python, module):
     assert Path(file).is_relative_to(CACHE / LAST.commit)
 
 
-def test_a_copy_without_history_says_so(tmp_path, monkeypatch):
+def test_missing_git_history_skips_unless_history_is_required(tmp_path, monkeypatch):
     monkeypatch.delenv("REQUIRE_HISTORY", raising=False)
     assert "has no .git" in reason_to_skip(LAST.commit, tmp_path)
     monkeypatch.setenv("REQUIRE_HISTORY", "1")

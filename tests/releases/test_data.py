@@ -84,7 +84,7 @@ def store(release, python_of, address, secret_file, monkeypatch):
 
 
 @each_release(DIRECTORIES)
-def test_the_directory_of_a_killed_member(release, store, address):
+def test_directory_of_a_killed_older_member_opens_with_all_data(release, store, address):
     removed = [("sql", "removed", REMOVE)] if release.format >= PARTS else []
     in_files = [("sql", "shop", FIRST + LARGE), ("sql", "other", FIRST), *removed, ("restart",)]
     store(*in_files, ("sql", "shop", LARGE + LATER), ("kill",))
@@ -114,7 +114,7 @@ def test_users_keep_their_passwords_and_rights(store, address, monkeypatch):
 
 
 @each_release(USERS)
-def test_a_private_directory(release, python_of, data_dir):
+def test_private_directory_of_an_older_release_opens(release, python_of, data_dir):
     url = f"dqlite:///shop?dir={data_dir}"
     run(python_of(release), "-m", "dqlite_dbapi", "sql", url, FIRST)
     files = data_dir / "member.dqlite" if release.format >= SUBFOLDER else data_dir
@@ -124,7 +124,9 @@ def test_a_private_directory(release, python_of, data_dir):
 
 
 @each_release(USERS, before_format=SUBFOLDER)
-def test_a_release_starts_no_empty_database_beside_the_subfolder(release, python_of, data_dir):
+def test_older_release_refuses_the_subfolder_layout_instead_of_starting_empty(
+    release, python_of, data_dir
+):
     contents(dqlite_dbapi.connect(url_in(data_dir)), FIRST)
     before = content_of(data_dir)
     sql = [python_of(release), "-m", "dqlite_dbapi", "sql"]
@@ -137,7 +139,9 @@ def test_a_release_starts_no_empty_database_beside_the_subfolder(release, python
 
 @each_release(ARCHIVES)
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
-def test_an_archive_is_restored_and_continued(store, address, tmp_path, is_encrypted):
+def test_archive_of_an_older_release_is_restored_and_continued(
+    store, address, tmp_path, is_encrypted
+):
     Path("archive").mkdir()
     Path("key").touch(0o600)
     Path("key").write_text(secrets.token_hex(32))
@@ -182,7 +186,7 @@ def test_a_restored_directory_stays_secured_and_follows_its_archive(
 
 @pytest.mark.release
 @each_release(ARCHIVES)
-def test_an_archive_forks_and_the_release_reads_both_sides(
+def test_older_release_reads_both_sides_of_a_forked_archive(
     release, python_of, store, address, tmp_path
 ):
     (archive := tmp_path / "archive").mkdir()
@@ -201,7 +205,7 @@ def test_an_archive_forks_and_the_release_reads_both_sides(
 
 
 @each_release(DIRECTORIES)
-def test_a_dump(store, address):
+def test_dump_of_an_older_release_is_restored(store, address):
     url = f"dqlite://{address}/shop"
     store(("sql", "shop", FIRST), ("command", "dump", url, "shop.db", "--check"))
     with Node(address, "empty") as node:
@@ -211,7 +215,9 @@ def test_a_dump(store, address):
 
 
 @each_release(USERS)
-def test_a_release_reads_a_log_and_an_archive_with_receipts(release, python_of, address, tmp_path):
+def test_older_release_reads_a_log_and_an_archive_with_receipts(
+    release, python_of, address, tmp_path
+):
     (archive := tmp_path / "archive").mkdir()
     with Node(address, "data", archive=archive) as node:
         node.wait_ready(60)

@@ -53,7 +53,7 @@ def restorable(python, work):
         pytest.param("bucket", 3, marks=pytest.mark.release),
     ],
 )
-def test_any_of_the_small_segments_may_be_left(
+def test_older_release_restores_every_point_only_if_all_original_segments_remain(
     release,
     python_of,
     address,
@@ -83,7 +83,7 @@ def test_any_of_the_small_segments_may_be_left(
 
 @each_release(BRANCHES, before_format=MERGED)
 @pytest.mark.parametrize("store", ["folder", for_release("bucket")])
-def test_a_leader_of_the_release_continues_a_merged_archive(
+def test_leader_of_an_older_release_continues_a_merged_archive(
     release,
     python_of,
     address,

@@ -89,7 +89,7 @@ def failures(ours, earlier):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("group", "stride"), [("commits", 17), ("keys", 5)])
-def test_a_sample_does_no_worse_than_with_the_last_release(python_of, group, stride):
+def test_sampled_migrations_do_no_worse_than_with_the_last_release(python_of, group, stride):
     ours = outcomes(sys.executable, group, stride)
     assert any(each["is_right"] for each in ours.values())
     assert failures(ours, [outcomes(python_of(LAST), group, stride)]) == {}
@@ -98,7 +98,7 @@ def test_a_sample_does_no_worse_than_with_the_last_release(python_of, group, str
 @pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("group", ["commits", "keys"])
-def test_no_program_does_worse_than_with_any_release(python_of, group):
+def test_no_migration_does_worse_than_with_any_earlier_release(python_of, group):
     ours = outcomes(sys.executable, group, 1)
     earlier = [outcomes(python_of(each), group, 1) for each in COMPARED]
     assert failures(ours, earlier) == {}

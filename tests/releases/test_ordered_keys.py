@@ -12,7 +12,7 @@ from tests.support.launchers import of_release
 
 
 @each_release(BRANCHES, before_format=MERGED)
-def test_the_driver_warns_once_and_transactions_stay_concurrent(release, python_of, own_log):
+def test_older_member_ignores_unordered_keys_and_the_driver_warns_once(release, python_of, own_log):
     python_of(release)  # builds it
     options = {"begin": "concurrent", "ordered_keys": False}
     with (

@@ -25,7 +25,7 @@ def minutes(**last):
     return start + [minute(steady)] * 6 + [minute({**steady, **last})] * 2
 
 
-def test_what_is_steady_passes():
+def test_steady_metrics_are_not_reported_as_growth():
     assert growth(minutes()) == []
     assert growth(minutes()[:1]) == []
     assert growth(minutes(rss=52.0, fds=31, p50=8.0)) == []
@@ -34,11 +34,11 @@ def test_what_is_steady_passes():
 @pytest.mark.parametrize(
     "last", [{"rss": 80.0}, {"fds": 60}, {"threads": 30}, {"p50": 50.0}, {"member": 200.0}], ids=str
 )
-def test_what_grows_is_named(last):
+def test_growing_metric_is_reported(last):
     assert len(growth(minutes(**last))) == 1
 
 
-def test_a_process_is_measured():
+def test_sample_reports_memory_descriptors_and_threads_of_a_process():
     ours = sample(os.getpid())
     assert ours is not None
     assert ours.rss > 1
@@ -47,7 +47,7 @@ def test_a_process_is_measured():
     assert sample(None) is None
 
 
-def test_the_meter_forgets_what_it_told():
+def test_meter_resets_its_counters_when_read():
     meter = Meter()
     meter.done(0.0)
     meter.failed(ValueError())
@@ -58,7 +58,7 @@ def test_the_meter_forgets_what_it_told():
 
 @pytest.mark.programs
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_short_soak(capsys):
+def test_short_soak_run_completes_operations(capsys):
     """Too short for growth to mean anything; every part of it runs, forgotten connections too."""
     run.soak(0.1, seed=1)
     lines = capsys.readouterr().out.splitlines()

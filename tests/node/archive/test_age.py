@@ -26,7 +26,7 @@ SEGMENTS_IN_A_WEEK = 860_000  #: at two commits a second
 
 
 @pytest.mark.parametrize(("segment_size", "fewest", "most"), [(500, 20, 40), (7000, 50, 80)])
-def test_a_week_of_small_commits_needs_few_bases(make_node, segment_size, fewest, most):
+def test_week_of_small_commits_needs_few_base_backups(make_node, segment_size, fewest, most):
     """Even 80 bases of a database of 30 MB take only 2.4 GB."""
     files = SimpleNamespace(cached_size=30_000_000)
     settings = make_node()._settings
@@ -66,7 +66,7 @@ def costly(requests):
     return [each for each in listed if each != "generation/"], len(bases)
 
 
-def test_the_audit_lists_nothing_and_reads_one_base(writer, requests):
+def test_audit_lists_no_objects_and_reads_one_base_backup(writer, requests):
     requests.clear()
     audit(writer)
     assert costly(requests) == ([], 1)
@@ -86,7 +86,7 @@ def test_the_audit_finds_deleted_objects(writer, folder, caplog, is_listing_due)
     assert writer._position.generation == 2
 
 
-def test_a_fork_is_described_again_only_after_a_change(writer, folder, requests):
+def test_audit_rereads_a_forked_archive_only_after_a_change(writer, folder, requests):
     archive = Archive(str(folder))
     branch = archive.branch(add_branch(archive, 1))
     for _ in range(2):
@@ -125,7 +125,7 @@ def test_a_refused_cluster_does_not_list_the_log_again(
     assert other._position.generation == 2
 
 
-def test_a_check_lists_the_log_as_often_with_more_bases(log, writer, folder, requests):
+def test_more_base_backups_add_no_listing_requests_to_a_check(log, writer, folder, requests):
     def listings():
         requests.clear()
         assert Archive(str(folder)).check()

@@ -21,7 +21,7 @@ from dqlite_node.errors import ArchiveError
 pytestmark = pytest.mark.slow
 
 
-def test_few_names_are_listed_to_remove_older_segments(monkeypatch, tmp_path):
+def test_retention_lists_old_segments_in_small_batches(monkeypatch, tmp_path):
     """A week has some hundred thousand parts."""
     archive, listed = Archive(str(tmp_path)), []
     archive.begin(1, Start(1, 1, 0, 0))
@@ -38,7 +38,7 @@ def test_few_names_are_listed_to_remove_older_segments(monkeypatch, tmp_path):
     assert names("000001/log/")[0] == f"000001/log/{1501:016}"
 
 
-def test_the_last_jumps_before_a_base_stay(tmp_path):
+def test_retention_keeps_the_last_clock_jumps_before_a_base_backup(tmp_path):
     archive = Archive(str(tmp_path))
     archive.begin(1, Start(1, 1, 0, 0))
     archive.put_base(1, BaseBackup("", 20, 20, 20, 20, [], [], 0, 0))
@@ -47,7 +47,7 @@ def test_the_last_jumps_before_a_base_stay(tmp_path):
     assert [each.at for each in Generation(archive, 1).jumps] == list(range(20 - MAX_JUMPS, 30))
 
 
-def test_files_that_have_some_later_entries(monkeypatch, make_node, tmp_path):
+def test_incomplete_checkpoint_is_not_stored_as_a_base_backup(monkeypatch, make_node, tmp_path):
     """A step has failed, for example on a full disk: nobody knows the time of the pages."""
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     node, place = make_node(), Position(1, Start(1, 0, 0, 0), 9)
@@ -60,7 +60,7 @@ def test_files_that_have_some_later_entries(monkeypatch, make_node, tmp_path):
     assert not Generation(archive, 1).bases
 
 
-def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
+def test_base_backup_survives_a_brief_store_failure(monkeypatch, make_node):
     """The writer has no place for a moment then; what counts is whether it finds the same again."""
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     place, settings = Position(1, Start(1, 0, 0, 0), 5), make_node()._settings
@@ -75,7 +75,7 @@ def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
         copies._check(place)
 
 
-def test_removal_ends_in_a_store_that_keeps_what_it_deletes(monkeypatch, tmp_path):
+def test_retention_terminates_if_the_store_ignores_deletes(monkeypatch, tmp_path):
     archive, removed = Archive(str(tmp_path)), []
     archive.begin(1, Start(1, 1, 0, 0))
     archive.put_base(1, BaseBackup("", 8, 8, 8, 8, [], [], 0, 0))

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.programs
-def test_names_are_created_once(bucket):
+def test_bucket_creates_lists_and_removes_objects_but_never_overwrites(bucket):
     store = Bucket(bucket)
     assert store.create("a/2", b"first")
     assert not store.create("a/2", b"second")
@@ -54,7 +54,7 @@ def test_names_are_created_once(bucket):
 
 
 @pytest.mark.programs
-def test_missing_keys_are_named(bucket, monkeypatch):
+def test_missing_credentials_error_names_the_variable_to_set(bucket, monkeypatch):
     """Without keys, the store's client asks for those of a cloud's machine."""
 
     def get(name):
@@ -93,7 +93,7 @@ class _Slow(BaseHTTPRequestHandler):
 
 
 @pytest.mark.oldest
-def test_a_large_content_on_a_slow_line(monkeypatch):
+def test_slow_transfer_of_a_large_object_does_not_time_out(monkeypatch):
     """It may take longer than other requests, as long as something arrives."""
     monkeypatch.setattr(bucket_module, "TIMEOUT", 4)
     monkeypatch.setattr(bucket_module, "LARGE_UPLOAD", 1 << 16)
@@ -113,7 +113,9 @@ def test_a_large_content_on_a_slow_line(monkeypatch):
 
 
 @pytest.mark.programs
-def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
+def test_archive_in_a_bucket_survives_a_failover_and_a_change_of_owner(
+    bucket, tmp_path, eventually
+):
     """Another member takes over, each moment can be restored, and the owner can change."""
     with LocalCluster(3, archive=bucket) as cluster:
         begin(cluster.addresses)
@@ -136,7 +138,7 @@ def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
 
 @pytest.mark.release
 @pytest.mark.programs
-def test_a_bucket_that_does_not_exist(bucket, eventually):
+def test_missing_bucket_is_reported_and_the_cluster_still_accepts_writes(bucket, eventually):
     """It is a warning, and the cluster works."""
     with pytest.raises(ArchiveError, match="NoSuchBucket"):
         Bucket("s3://nowhere/books").create("a", b"")
@@ -177,7 +179,7 @@ def _use_server(monkeypatch, port, variable="AWS_ENDPOINT_URL"):
 
 
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"])
-def test_a_bucket_with_object_lock(monkeypatch, variable):
+def test_objects_can_be_created_in_a_bucket_with_object_lock(monkeypatch, variable):
     with ThreadingHTTPServer(("127.0.0.1", 0), _Locked) as server:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         _use_server(monkeypatch, server.server_port, variable)
@@ -187,7 +189,7 @@ def test_a_bucket_with_object_lock(monkeypatch, variable):
         server.shutdown()
 
 
-def test_a_store_that_has_stopped_answering(monkeypatch):
+def test_requests_to_a_silent_store_time_out(monkeypatch):
     assert bucket_module.TIMEOUT <= 10
     monkeypatch.setattr(bucket_module, "RETRIES", 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -279,7 +281,7 @@ def server(monkeypatch):
         server.shutdown()
 
 
-def test_a_conflict_means_try_again_unless_the_object_is_there(server):
+def test_conflict_is_retried_unless_the_object_exists(server):
     store = Bucket("s3://backups/books")
     server.conflicts = 2
     assert store.create("a/1", b"content")
@@ -290,7 +292,7 @@ def test_a_conflict_means_try_again_unless_the_object_is_there(server):
     assert server.keys == ["books/a/1"]
 
 
-def test_a_store_may_limit_the_writes_of_a_name_before_it_tests_the_condition(server):
+def test_rate_limit_on_an_existing_object_is_treated_as_already_created(server):
     server.if_exists = 429
     store = Bucket("s3://backups/books")
     assert store.create("a/1", b"first")
@@ -371,7 +373,7 @@ def test_markers_of_folders_and_hidden_files_are_not_listed(server):
 
 
 @pytest.mark.parametrize(("is_ordered", "pages"), [(True, 1), (False, 3)])
-def test_the_first_names_of_a_long_listing(server, is_ordered, pages):
+def test_limited_listing_returns_the_first_names_in_order(server, is_ordered, pages):
     names = [f"a/{number:04}" for number in range(2500)]
     server.keys = [f"books/{each}" for each in names]
     if not is_ordered:
@@ -392,7 +394,7 @@ def test_the_first_names_of_a_long_listing(server, is_ordered, pages):
         ),
     ],
 )
-def test_the_environment_names_a_proxy(server, monkeypatch, scheme, start, variables):
+def test_proxy_from_the_environment_is_used(server, monkeypatch, scheme, start, variables):
     with socket.socket() as unused:  # it does not listen, so only the proxy can answer
         unused.bind(("127.0.0.1", 0))
         endpoint = f"http://127.0.0.1:{unused.getsockname()[1]}"

@@ -62,7 +62,7 @@ def take_over(archive, member=2):
     close_branches(archive, 1)
 
 
-def test_the_last_choice_counts_at_once(archive, folder):
+def test_restore_follows_the_most_recently_chosen_branch_at_once(archive, folder):
     with pytest.raises(Forked):
         commits(folder)
     for name, member, expected in (
@@ -78,7 +78,7 @@ def test_the_last_choice_counts_at_once(archive, folder):
 
 
 @pytest.mark.parametrize("member", [2, 7], ids=["same id", "new id"])
-def test_each_name_keeps_its_side_after_the_takeover(archive, folder, member):
+def test_each_branch_still_restores_its_own_commits_after_the_takeover(archive, folder, member):
     assign(archive, 2, "branch-1")
     take_over(archive, member)
     assert commits(folder, (*TIMES, 60, NEWEST)) == [*FIRST_BRANCH, 60, 60]
@@ -98,7 +98,7 @@ def test_history_lists_the_chosen_side_and_names_the_others(archive, caplog):
     assert sorted(named) == ["branch-0", "branch-2"]
 
 
-def test_a_choice_that_0_4_0_has_recorded(archive, folder):
+def test_branch_choice_recorded_by_0_4_0_is_honoured(archive, folder):
     archive.put_owner(2, 2)
     assert commits(folder) == FIRST_BRANCH
     take_over(archive)
@@ -106,21 +106,21 @@ def test_a_choice_that_0_4_0_has_recorded(archive, folder):
     assert commits(folder) == FIRST_BRANCH
 
 
-def test_a_later_assignment_does_not_change_the_past(archive, folder):
+def test_later_owner_assignment_does_not_change_the_chosen_branch(archive, folder):
     assign(archive, 1, "branch-0")
     assign(archive, 2)
     store(archive, 2, 2, [10, 30, 50, 60], Start(1, 60, 0, 0))
     assert commits(folder) == MAIN_LINE
 
 
-def test_a_choice_is_void_if_another_cluster_begins_the_generation(archive, folder):
+def test_branch_choice_is_void_if_another_cluster_begins_the_generation(archive, folder):
     assign(archive, 2, "branch-1")
     store(archive, 2, 1, [10, 20, 40, 60], Start(1, 60, 0, 0))
     with pytest.raises(Forked):
         commits(folder, [NEWEST])
 
 
-def test_a_time_that_only_the_other_side_has_is_refused(folder):
+def test_restore_to_a_time_only_on_the_abandoned_branch_is_refused(folder):
     archive = Archive(str(folder))
     store(archive, 1, 1, [10, 20, 40])
     store(archive.branch(add_branch(archive, 10)), 1, 2, [10, 30], Start(1, 30, 0, 0))
@@ -131,7 +131,7 @@ def test_a_time_that_only_the_other_side_has_is_refused(folder):
 
 
 @pytest.mark.parametrize(("since", "begins"), [(10, 11), (30, 10)], ids=["right", "too late"])
-def test_a_fork_that_0_4_0_has_recorded(folder, since, begins):
+def test_fork_recorded_by_0_4_0_restores_the_chosen_branch(folder, since, begins):
     archive = Archive(str(folder))
     store(archive, 1, 1, [10, 20, 40])
     archive.put("branch-1/since", b"%d" % since)
@@ -140,7 +140,7 @@ def test_a_fork_that_0_4_0_has_recorded(folder, since, begins):
     assert commits(folder) == FIRST_BRANCH
 
 
-def test_without_a_known_fork_point_the_common_past_is_named(folder, caplog):
+def test_unknown_fork_point_makes_restores_of_the_shared_past_fail_with_advice(folder, caplog):
     archive = Archive(str(folder))
     store(archive, 1, 1, [10, 20, 40])
     store(archive.branch(add_branch(archive, 0)), 1, 2, [10, 30], Start(1, 30, 0, 0))
@@ -151,14 +151,14 @@ def test_without_a_known_fork_point_the_common_past_is_named(folder, caplog):
     assert "any past that both sides share" in caplog.text
 
 
-def test_a_generation_without_a_commit_after_the_kept_branch(archive, folder):
+def test_empty_generation_restores_the_last_commit_of_the_chosen_branch(archive, folder):
     assign(archive, 2, "branch-1")
     store(archive, 2, 2, [], Start(4, 51, 3, 50))
     close_branches(archive, 1)
     assert commits(folder, [NEWEST]) == [50]
 
 
-def test_a_kept_branch_expires_only_with_the_rows_that_it_replaces(archive, folder):
+def test_retention_keeps_the_chosen_branch_until_a_base_backup_replaces_it(archive, folder):
     assign(archive, 2, "branch-1")
     store(archive, 2, 2, [], Start(4, 51, 3, 50))  # without a base, it replaces nothing yet
     close_branches(archive, 1)
@@ -179,7 +179,7 @@ def test_keeping_the_main_line_deletes_nothing(archive, requests):
 
 
 @pytest.mark.slow
-def test_the_common_past_stays_if_a_checkpoint_has_passed_the_fork(
+def test_shared_past_stays_restorable_after_a_checkpoint_beyond_the_fork(
     log, folder, make_writer, monkeypatch
 ):
     monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((2,), 2))
@@ -198,7 +198,7 @@ def test_the_common_past_stays_if_a_checkpoint_has_passed_the_fork(
 @pytest.mark.slow
 @pytest.mark.parametrize("has_checkpoint", [False, True], ids=["log", "history"])
 @pytest.mark.parametrize(("rounds", "delay"), [(1, 5), (6, 5), (6, 13)])
-def test_a_commit_without_the_archive_is_not_taken_for_the_common_past(
+def test_unarchived_commit_is_not_mistaken_for_the_shared_past(
     log, folder, make_writer, monkeypatch, rounds, delay, has_checkpoint
 ):
     monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((2,), 2))
@@ -243,7 +243,9 @@ def chosen(log, folder, make_writer, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_copy_with_the_same_ids_cannot_use_the_choice(log, folder, chosen, make_writer):
+def test_clone_with_the_same_ids_cannot_take_over_the_chosen_branch(
+    log, folder, chosen, make_writer
+):
     store(chosen.branch(add_branch(chosen, 10)), 1, 2, [10, 35])
     assign(chosen, 2, "branch-2")
     make_writer()._write()

@@ -91,7 +91,7 @@ def some_of_each(paths, kinds):
 
 
 @pytest.mark.parametrize("how", ["flipped", "cut", "missing"])
-def test_each_object(archive, log, folder, how):
+def test_only_damaged_log_segments_make_a_restore_fail(archive, log, folder, how):
     """Only a part is needed by any moment, since the log is there from its start."""
     chance, paths = random.Random(how), sorted(each for each in folder.rglob("*") if each.is_file())
     kinds = {"generation", "term", "log", "landmarks", "checksums", "data", "base"}
@@ -116,7 +116,7 @@ def test_each_object(archive, log, folder, how):
     assert archive.check() == len(paths)
 
 
-def test_the_only_base_is_damaged(archive, log, folder):
+def test_damage_to_the_only_base_backup_fails_restore_and_check(archive, log, folder):
     remove_older(archive, log.stamp / 1e6)
     for path in (*folder.glob("*/base/*"), *folder.glob("*/data/*/*")):
         content = path.read_bytes()
@@ -127,7 +127,7 @@ def test_the_only_base_is_damaged(archive, log, folder):
         path.write_bytes(content)
 
 
-def test_a_base_reveals_that_the_last_segments_are_missing(log, folder, make_writer):
+def test_base_backup_reveals_that_the_last_segments_are_missing(log, folder, make_writer):
     """It was copied while the files changed, so it is no state at all without them."""
     writer, archive = make_writer(), Archive(str(folder))
     write(log, writer)
@@ -155,7 +155,9 @@ def test_a_check_reads_segments_that_no_restore_point_needs(archive, log, folder
         archive.check()
 
 
-def test_a_leader_goes_on_past_a_damaged_last_segment(archive, log, folder, make_writer):
+def test_leader_begins_a_new_generation_after_a_damaged_last_segment(
+    archive, log, folder, make_writer
+):
     """The next generation has that part's transactions again."""
     max(folder.glob("*/log/*")).write_bytes(b"")
     writer = make_writer()
@@ -165,7 +167,7 @@ def test_a_leader_goes_on_past_a_damaged_last_segment(archive, log, folder, make
     check(archive, log)
 
 
-def test_a_leader_with_another_key_begins_nothing(folder, tmp_path, make_writer):
+def test_leader_without_the_encryption_key_begins_no_generation(folder, tmp_path, make_writer):
     (tmp_path / "key").write_text("0f" * 32)
     Archive(str(folder), tmp_path / "key").begin(1, Start(1, 1, 0, 0))
     with pytest.raises(ArchiveError, match="is encrypted"):
@@ -186,7 +188,7 @@ def test_foreign_names_are_ignored(archive, log, folder, make_writer):
 
 
 @pytest.mark.parametrize("is_repeated", [True, False], ids=["new", "earlier release"])
-def test_a_damaged_jump_of_the_clock(folder, is_repeated):
+def test_damaged_clock_jump_record_is_rebuilt_from_the_log(folder, is_repeated):
     """Without it, a time before the jump would mean a stamp an hour earlier."""
     first, second, hour = 10**15, 10**15 + 10**7, 3600 * 10**6
     pages, jump = {1: memoryview(bytes(PAGE))}, Jump(first, second, 0, hour, True)
@@ -211,7 +213,7 @@ def spoil(archive, name):
     archive.put(name, content[:-1], bytes([content[-1] ^ 1]))
 
 
-def test_a_segment_that_differs_from_the_checksums(archive, log):
+def test_segment_with_a_checksum_mismatch_fails_restore_and_check(archive, log):
     """Its last page is one of `other`. Also moments within that part are refused."""
     name = archive.names("000001/log/")[-1]
     spoil(archive, name)
@@ -229,7 +231,7 @@ def test_a_segment_that_differs_from_the_checksums(archive, log):
     assert copy.reached.at == log.stamp
 
 
-def test_a_base_that_differs_from_the_checksums(log, folder, make_writer, caplog):
+def test_restore_skips_a_base_backup_with_a_checksum_mismatch(log, folder, make_writer, caplog):
     """The older way gives the right pages."""
     writer, archive = make_writer(), Archive(str(folder))
     write(log, writer)
@@ -241,7 +243,7 @@ def test_a_base_that_differs_from_the_checksums(log, folder, make_writer, caplog
         archive.check()
 
 
-def test_an_archive_of_an_earlier_release_proves_nothing(archive, log, folder):
+def test_archive_of_an_earlier_release_restores_as_unverified(archive, log, folder):
     archive.store.remove([*archive.names("000001/term/"), *archive.names("000001/checksums/")])
     with closing(Builder(lambda _: Pages(), print)) as copy:
         archive.restore(Stamp(log.stamp), copy)
@@ -252,13 +254,13 @@ def test_an_archive_of_an_earlier_release_proves_nothing(archive, log, folder):
     assert "contents are intact" in checked.stdout
 
 
-def test_earlier_releases_find_no_unknown_values(archive):
+def test_records_keep_the_number_of_fields_that_earlier_releases_expect(archive):
     """They pass all values of these objects to a constructor."""
     assert len(json.loads(archive.get("generation/000001"))) == 4
     assert len(json.loads(archive.get(archive.names("000001/base/")[0]))) == 9
 
 
-def test_checksums_follow_each_write():
+def test_incremental_checksum_matches_the_file_after_random_writes():
     chance, summing, file = random.Random(1), ChecksumSink(), Pages()
     for _ in range(200):
         offset, piece = (

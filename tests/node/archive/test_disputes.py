@@ -95,7 +95,7 @@ def end_dispute_and_wait_for_base(folder, standby, client):
 
 
 @pytest.mark.parametrize("code", ["", FULL_DISK], ids=["on disk", "only in memory"])
-def test_a_disputed_copy_becomes_no_base(folder, tmp_path, looks, code):
+def test_disputed_replica_is_not_stored_as_a_base_backup(folder, tmp_path, looks, code):
     with dispute(folder, code + COUNT_LOOKS.format(str(looks))) as (voter, _, client):
         grow(voter, client)
         wait_until(lambda: sum(each.stat().st_size for each in folder.glob("*/log/0*")) > 9e6, 60)
@@ -104,7 +104,7 @@ def test_a_disputed_copy_becomes_no_base(folder, tmp_path, looks, code):
     assert restored_payment(str(folder), tmp_path) == RIGHT
 
 
-def test_a_disputed_copy_does_not_become_the_first_base(folder, looks):
+def test_disputed_replica_is_not_stored_even_as_the_first_base_backup(folder, looks):
     """Although the archive cannot be restored without one, since it lacks the start of the log."""
     with dispute(folder, COUNT_LOOKS.format(str(looks))) as (voter, standby, client):
         grow(voter, client)
@@ -119,7 +119,7 @@ def test_a_disputed_copy_does_not_become_the_first_base(folder, looks):
         end_dispute_and_wait_for_base(folder, standby, client)
 
 
-def test_a_base_is_given_up_when_a_dispute_begins(folder, tmp_path, looks):
+def test_base_backup_is_abandoned_when_replicas_start_to_differ(folder, tmp_path, looks):
     hold = tmp_path / "hold"
 
     def begin_base(voter, client):
@@ -134,7 +134,7 @@ def test_a_base_is_given_up_when_a_dispute_begins(folder, tmp_path, looks):
     assert restored_payment(str(folder), tmp_path) == RIGHT
 
 
-def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):
+def test_replica_kept_after_a_dispute_is_stored_as_a_base_backup(folder, tmp_path):
     """Otherwise the archive would not restore what the cluster has."""
     with dispute(folder) as (voter, standby, client):
         execute([voter.address], "CREATE TABLE during (a)")

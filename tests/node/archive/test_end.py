@@ -23,7 +23,7 @@ from tests.node.archive.test_generations import lead
 pytestmark = pytest.mark.slow
 
 
-def test_all_members_stop_together(folder, tmp_path):
+def test_archive_is_complete_after_all_members_stop_together(folder, tmp_path):
     options = {"archive": folder, "archive_interval": 600, "network_latency_ms": 200}
     with LocalCluster(3, **options, **PATIENT_STOP) as cluster, ThreadPoolExecutor() as pool:
         begin(cluster.addresses)
@@ -34,7 +34,7 @@ def test_all_members_stop_together(folder, tmp_path):
     assert done.proof == "verified by the members' checksums"
 
 
-def test_a_client_commits_during_the_stop(make_node, folder, tmp_path, eventually):
+def test_commits_acknowledged_during_a_stop_are_archived(make_node, folder, tmp_path, eventually):
     acknowledged = []
 
     def work(connection):
@@ -71,7 +71,7 @@ def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
 
 
 @pytest.mark.parametrize("is_in_time", [True, False])
-def test_a_member_stores_its_history_before_a_copy(
+def test_lagging_member_archives_its_history_before_it_resyncs(
     log, folder, make_writer, monkeypatch, is_in_time
 ):
     """It has started far behind, so libdqlite does not run."""
@@ -95,7 +95,7 @@ def test_a_member_stores_its_history_before_a_copy(
     assert restored(Archive(str(folder)), NEWEST) == (log.files if is_in_time else before)
 
 
-def test_a_time_after_the_end(log, folder, make_writer, caplog):
+def test_restore_past_the_end_gives_the_newest_state_and_warns(log, folder, make_writer, caplog):
     write(log, make_writer())
     for stamp, warns in ((log.stamp, False), (NEWEST, False), (log.stamp + 10**6, True)):
         assert restored(Archive(str(folder)), stamp) == log.files
@@ -111,7 +111,7 @@ def test_a_time_after_the_end(log, folder, make_writer, caplog):
         (Role.SPARE, ConnectionLost, 600, LogCut),
     ],
 )
-def test_no_gap_while_a_member_may_return(
+def test_missing_entries_are_no_gap_while_a_member_that_has_them_may_return(
     log, make_writer, monkeypatch, role, answer, timeout, error
 ):
     def read_at(*_):

@@ -59,7 +59,7 @@ def test_a_restored_cluster_begins_a_generation(make_node, folder, tmp_path, eve
     assert Generation(Archive(str(folder)), 2).term.cluster == Cluster((founder,), founder)
 
 
-def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folder, tmp_path):
+def test_restored_member_archives_its_writes_even_if_it_stops_at_once(make_node, folder, tmp_path):
     """Its new generation is of no use without a base."""
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
@@ -72,7 +72,7 @@ def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folde
 
 @pytest.mark.release
 @pytest.mark.parametrize("name", ["origin.yaml", "info.yaml"])
-def test_a_file_that_is_damaged_after_the_start_stops_no_archive(
+def test_archiving_continues_if_a_metadata_file_is_damaged_after_the_start(
     make_node, folder, tmp_path, eventually, name
 ):
     with make_node(archive=folder, **PATIENT_STOP) as member:
@@ -119,7 +119,7 @@ def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventu
     assert len(numbers(tmp_path / "then")) == 10
 
 
-def test_only_the_leader_is_confirmed(folder):
+def test_leadership_is_confirmed_only_for_a_leader_with_a_quorum(folder):
     with LocalCluster(3, network_latency_ms=200) as cluster:
         leader = cluster.leader_index()
         peers = [
@@ -156,7 +156,7 @@ def test_a_damaged_leader_is_outvoted_on_the_checksums(eventually):
             assert peers.checksums()[1]["app"] == right
 
 
-def test_a_new_copy_is_no_second_vote_for_the_checksums(monkeypatch):
+def test_freshly_copied_replica_has_no_vote_on_the_checksums(monkeypatch):
     with LocalCluster(3, network_latency_ms=200) as cluster:
         wrong, new, right = cluster.addresses
         member, real = cluster.members[0], PeerClient.profile
@@ -172,7 +172,7 @@ def test_a_new_copy_is_no_second_vote_for_the_checksums(monkeypatch):
         assert peers.checksums() == (7, {"app": 2})
 
 
-def test_a_disputed_copy_gives_no_checksums_once_the_other_side_has_stopped(monkeypatch):
+def test_disputed_replica_supplies_no_checksums_even_when_it_is_alone(monkeypatch):
     with LocalCluster(1) as cluster:
         begin(cluster.addresses)
         member, real = cluster.members[0], PeerClient.profile
@@ -230,7 +230,9 @@ def test_restore_points_in_a_gap_are_refused(log, folder, make_writer, is_record
     assert "times since the period above cannot be restored" in shown.stdout
 
 
-def test_no_generation_begins_before_damage_in_the_log(log, folder, make_writer, monkeypatch):
+def test_damaged_log_does_not_make_the_leader_begin_endless_generations(
+    log, folder, make_writer, monkeypatch
+):
     """The base cannot follow either, so each new generation would end at the same entry."""
     writer, archive = make_writer(), Archive(str(folder))
     write(log, writer)
@@ -269,7 +271,9 @@ def test_no_generation_begins_before_damage_in_the_log(log, folder, make_writer,
     ],
     ids=["members replaced", "founder replaced", "recovered", "recovered again"],
 )
-def test_which_cluster_goes_on(log, make_writer, monkeypatch, recorded, own, goes_on):
+def test_only_the_same_cluster_continues_a_generation(
+    log, make_writer, monkeypatch, recorded, own, goes_on
+):
     """Each has the archive's last transaction."""
     for cluster in (recorded, own):
         monkeypatch.setattr(Peers, "cluster", lambda _, cluster=cluster: cluster)
@@ -283,14 +287,14 @@ def lead(writer, monkeypatch, term):
     writer._step()
 
 
-def test_a_member_that_no_longer_leads_begins_nothing(log, folder, make_writer, monkeypatch):
+def test_deposed_leader_begins_no_generation(log, folder, make_writer, monkeypatch):
     terms = iter([1, 0])
     monkeypatch.setattr(libdqlite, "leader_term", lambda: next(terms))
     make_writer()._step()
     assert Archive(str(folder)).generations() == []
 
 
-def test_a_leader_looks_again_in_another_term(log, folder, make_writer, monkeypatch):
+def test_reelected_leader_continues_in_the_newest_generation(log, folder, make_writer, monkeypatch):
     """It has not seen that it was a follower, while another member began a generation."""
     writer, archive = make_writer(), Archive(str(folder))
     lead(writer, monkeypatch, 1)
@@ -301,7 +305,9 @@ def test_a_leader_looks_again_in_another_term(log, folder, make_writer, monkeypa
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
-def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatch, is_recorded):
+def test_generation_begun_by_a_deposed_leader_is_skipped(
+    log, folder, make_writer, monkeypatch, is_recorded
+):
     """Readers pass over it at once, and the leader begins the next one."""
     writer, archive = make_writer(), Archive(str(folder))
     log.commit("app", 2)
@@ -326,7 +332,9 @@ def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatc
 
 
 @pytest.mark.parametrize("earlier", ["deposed", "successor"])
-def test_a_deposed_leader_that_needs_no_base(log, folder, make_writer, monkeypatch, earlier):
+def test_generation_of_a_deposed_leader_with_a_full_log_hides_no_commit(
+    log, folder, make_writer, monkeypatch, earlier
+):
     """It has the log from the first entry on. One of the two leaders records no term."""
     writer, archive = make_writer(), Archive(str(folder))
     log.commit("app", 2)
@@ -341,7 +349,9 @@ def test_a_deposed_leader_that_needs_no_base(log, folder, make_writer, monkeypat
     check(archive, log)
 
 
-def test_checksums_claim_no_entry_after_the_last_transaction(log, make_writer, monkeypatch):
+def test_archived_checksums_stay_valid_when_later_commits_reuse_entry_numbers(
+    log, make_writer, monkeypatch
+):
     """A restored cluster of an earlier release goes on in the generation with those entries."""
     writer = make_writer()
     log.commit("app", 2)
@@ -369,7 +379,7 @@ def test_elections_of_an_idle_cluster_leave_few_records(log, folder, make_writer
     assert Generation(archive, 1).term.number == term
 
 
-def test_a_restore_is_verified(folder, tmp_path):
+def test_restore_is_verified_against_the_members_checksums(folder, tmp_path):
     """By checksums of a real member, whatever it has done to its databases."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT, **PATIENT_STOP}
     with LocalCluster(1, **options) as cluster:

@@ -152,7 +152,7 @@ def test_without_damage_each_restore_point_is_restored(killed):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_flipped_bits_and_cuts(killed, kind):
+def test_damaged_file_restores_correctly_or_is_named_in_the_error(killed, kind):
     """`make damage` flips more bits, in the files of a real member."""
     pattern, place = KINDS[kind]
     path, chance = sorted(killed.directory.glob(pattern))[place], random.Random(kind)
@@ -171,7 +171,7 @@ def test_flipped_bits_and_cuts(killed, kind):
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS.keys() - {"large step"}))
-def test_a_missing_file(killed, kind):
+def test_restore_with_a_missing_file_is_correct_or_names_the_file(killed, kind):
     """Without the oldest step, the history only begins later."""
     pattern, place = KINDS[kind]
     path = sorted(killed.directory.glob(pattern))[place]
@@ -198,7 +198,7 @@ def test_restore_points_before_damage_in_the_log_are_restored(killed):
         restored(member(killed), last)
 
 
-def test_damage_in_a_log_that_the_base_has_stops_no_later_restore_point(killed, caplog):
+def test_damage_in_the_checkpointed_log_does_not_affect_later_restore_points(killed, caplog):
     path = closed_segments(killed.directory)[0].path
     flip(path, 100)
     assert restored(member(killed), killed.stamp) == killed.files
@@ -206,7 +206,7 @@ def test_damage_in_a_log_that_the_base_has_stops_no_later_restore_point(killed, 
 
 
 @pytest.mark.parametrize("is_torn", [False, True])
-def test_the_end_of_a_log_that_is_not_known_to_be_committed(killed, is_torn, caplog):
+def test_torn_last_write_is_dropped_but_a_flipped_bit_is_an_error(killed, is_torn, caplog):
     """An interrupted write lacks its last sectors, and was never acknowledged."""
     (killed.directory / "base" / "committed").unlink()
     path = killed.directory / "open-2"
@@ -238,7 +238,7 @@ TEARS = {
 
 @pytest.mark.parametrize("goes_on", [False, True])
 @pytest.mark.parametrize("tear", TEARS)
-def test_a_restore_takes_the_end_of_a_log_as_a_start_does(log, base, tear, goes_on):
+def test_restore_and_start_treat_a_torn_log_alike(log, base, tear, goes_on):
     """The next segment begins only when a write has ended, so then it was damaged later."""
     log.commit("app", 12, 1)
     before, [(term, _, data)] = log.files, log._entries
@@ -282,14 +282,14 @@ def test_a_damaged_page_that_the_log_replaces_is_not_needed(log, base, in_parts)
             restored(member(log), moment)
 
 
-def test_a_damaged_page_comes_from_an_older_state_and_the_log(log, base):
+def test_damaged_page_is_rebuilt_from_an_older_state_and_the_log(log, base):
     log.commit("app", 12)
     step(log, base)
     flip(base.folder / "0", 3 * PAGE)
     assert restored(member(log), NEWEST) == log.files
 
 
-def test_a_whole_log_needs_no_base(log):
+def test_complete_log_restores_despite_a_damaged_checkpoint_record(log):
     base = base_of(log)
     write(log)
     step(log, base)
@@ -305,7 +305,7 @@ def only(name, log, moment):
     return sink.getvalue()
 
 
-def test_a_damaged_page_that_is_replaced_ends_only_its_own_history(log, base):
+def test_overwritten_damaged_page_breaks_only_earlier_restores_of_its_database(log, base):
     before = log.stamp
     flip(base.folder / "0", 3 * PAGE)
     log.commit("app", 12)
@@ -318,7 +318,7 @@ def test_a_damaged_page_that_is_replaced_ends_only_its_own_history(log, base):
             call()
 
 
-def test_a_removed_database_that_has_lost_its_end(log, base, monkeypatch):
+def test_restore_of_a_truncated_dropped_database_names_the_missing_page(log, base, monkeypatch):
     monkeypatch.setattr(history_module, "MAX_COPIED", 99 * PAGE)
     before = log.stamp
     os.truncate(base.folder / "1", 2 * PAGE)
@@ -345,7 +345,7 @@ def test_a_damaged_segment_leaves_a_gap_in_the_history(log, base):
         restored(member(log), lost)
 
 
-def test_a_damaged_clock_is_made_again_from_the_kept_log(log, base):
+def test_damaged_clock_file_is_rebuilt_from_the_log(log, base):
     write(log)
     step(log, base)
     flip(log.directory / "history" / "all.clock", 20)

@@ -164,7 +164,9 @@ def test_each_commit_is_restored_and_verified_from_fewer_objects(archive, log, w
 
 
 @in_both_stores
-def test_a_kill_between_any_two_requests(archive, log, writer, monkeypatch):
+def test_merge_killed_at_any_request_loses_nothing_and_is_finished_later(
+    archive, log, writer, monkeypatch
+):
     """The next leader completes the work."""
     before, notable = contents(archive), landmarks(archive)
     merge(archive)
@@ -195,7 +197,7 @@ def test_a_kill_between_any_two_requests(archive, log, writer, monkeypatch):
     ],
     indirect=["archive"],
 )
-def test_merging_between_any_two_requests_of_a_reader(
+def test_concurrent_merge_does_not_disturb_a_reader(
     archive, log, writer, monkeypatch, caplog, reader
 ):
     before, notable = contents(archive), landmarks(archive)
@@ -217,7 +219,9 @@ def test_merging_between_any_two_requests_of_a_reader(
     assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
 
 
-def test_two_leaders_merge_different_ranges_at_once(archive, log, writer, monkeypatch):
+def test_overlapping_merges_by_two_leaders_keep_the_archive_intact(
+    archive, log, writer, monkeypatch
+):
     def merge_fewer():
         with monkeypatch.context() as patch:
             patch.setattr(merger_module, "MAX_BYTES", 24 * PAGE)
@@ -248,7 +252,7 @@ def test_two_leaders_merge_different_ranges_at_once(archive, log, writer, monkey
     ],
     indirect=["archive"],
 )
-def test_any_of_the_replaced_objects_may_be_left(archive, log, writer, rounds):
+def test_leftover_segments_after_a_merge_do_not_affect_restores(archive, log, writer, rounds):
     """As in a copy of the archive that was made meanwhile."""
     before, notable = contents(archive), landmarks(archive)
     merge(archive)
@@ -260,7 +264,9 @@ def test_any_of_the_replaced_objects_may_be_left(archive, log, writer, rounds):
         assert archive.check()
 
 
-def test_large_transactions_and_bases_within_merged_segments(archive, log, new_writer, monkeypatch):
+def test_merging_around_large_transactions_and_base_backups_keeps_restores_right(
+    archive, log, new_writer, monkeypatch
+):
     """Some segments are too large to be merged, and some transactions are abandoned."""
     monkeypatch.setattr(merger_module, "MAX_SMALL", 700)
     writer = new_writer()
@@ -301,7 +307,7 @@ def test_memory_is_bounded_however_well_segments_compress(archive, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["damaged", "missing"])
-def test_merging_passes_a_lost_segment_and_does_not_hide_it(archive, log, writer, how):
+def test_merging_skips_a_lost_segment_and_the_check_still_reports_it(archive, log, writer, how):
     name = objects(archive, "log")[1]
     damage(archive, name) if how == "damaged" else archive.store.remove([name])
     store_base(log, writer)  # so the newest state does not need it
@@ -316,7 +322,7 @@ def test_merging_passes_a_lost_segment_and_does_not_hide_it(archive, log, writer
 
 @pytest.mark.parametrize(("number", "has_base"), [(0, False), (GROUP, False), (1, True)])
 @pytest.mark.parametrize("how", ["damaged", "missing"])
-def test_a_lost_segment_after_the_newest_base_begins_a_generation(
+def test_segment_lost_after_the_newest_base_backup_begins_a_generation(
     archive, log, new_writer, monkeypatch, caplog, how, number, has_base
 ):
     writer = new_writer()
@@ -342,7 +348,7 @@ def test_a_lost_segment_after_the_newest_base_begins_a_generation(
 
 
 @pytest.mark.parametrize("kind", ["merged", "merged-landmarks"])
-def test_nothing_is_deleted_for_an_object_that_comes_back_damaged(
+def test_originals_are_kept_if_the_merged_object_reads_back_damaged(
     archive, log, writer, monkeypatch, kind
 ):
     before, notable, create = objects(archive), landmarks(archive), archive.store.create
@@ -359,7 +365,7 @@ def test_nothing_is_deleted_for_an_object_that_comes_back_damaged(
         archive.check()
 
 
-def test_a_damaged_merged_segment_costs_the_times_up_to_the_next_base(archive, log, writer):
+def test_damaged_merged_segment_breaks_restores_until_the_next_base_backup(archive, log, writer):
     store_base(log, writer)
     merge(archive)
     name = objects(archive, "merged")[1]
@@ -369,7 +375,7 @@ def test_a_damaged_merged_segment_costs_the_times_up_to_the_next_base(archive, l
     assert all(name in each.message for each in errors.values())
 
 
-def test_the_checksums_that_stay_are_intact(archive, writer):
+def test_merge_keeps_intact_checksums_instead_of_damaged_ones(archive, writer):
     names = objects(archive, "checksums")
     damage(archive, names[GROUP - 1])
     merge(archive)
@@ -436,7 +442,7 @@ def test_the_store_is_asked_only_when_merging_is_due(archive, writer, monkeypatc
 
 @in_both_stores
 @pytest.mark.parametrize("stalls", ["before its step", "in its request"])
-def test_a_stalled_leader_leaves_nothing_under_a_freed_name(
+def test_stalled_leader_does_not_recreate_a_segment_that_was_merged(
     archive, log, new_writer, monkeypatch, stalls
 ):
     stalled = new_writer()
@@ -465,7 +471,7 @@ def test_a_stalled_leader_leaves_nothing_under_a_freed_name(
     check(archive, log)
 
 
-def test_a_leader_that_stalls_after_a_large_segment_leaves_it(
+def test_stalled_leader_does_not_delete_its_large_unmerged_segment(
     archive, log, new_writer, monkeypatch
 ):
     """Its successor has merged only later ones."""
@@ -533,7 +539,7 @@ def test_merged_segments_expire(archive, log, writer):
         restored(archive, FIRST_STAMP + 10)
 
 
-def test_what_an_earlier_release_left_of_a_generation_expires(archive, log, writer):
+def test_retention_removes_merged_objects_left_by_an_earlier_release(archive, log, writer):
     """It removes only the kinds that it knows."""
     merge(archive)
     writer._position = writer._begin(writer._archive, 2, writer._own_end(), log.stamp)
@@ -562,7 +568,7 @@ def store_runs(archive, offsets, longest=0):
         archive.put(segment_name(1, entry), *PackedSegment(entry, entry, [commit], meta).encode())
 
 
-def test_restarts_are_thinned_out_but_the_longest_stop_stays(archive, monkeypatch):
+def test_merge_drops_restart_records_but_keeps_the_longest_downtime(archive, monkeypatch):
     monkeypatch.setattr(merger_module, "MAX_SEGMENTS", 50)
     store_runs(archive, [0] * (100 + KEPT), longest=20)
     merge(archive)
@@ -572,7 +578,7 @@ def test_restarts_are_thinned_out_but_the_longest_stop_stays(archive, monkeypatc
 
 
 @pytest.mark.parametrize("ahead", range(10, 30, 2))
-def test_each_time_means_the_same_if_a_clock_was_ahead_for_some_runs(archive, monkeypatch, ahead):
+def test_merge_preserves_commit_times_when_a_clock_was_ahead(archive, monkeypatch, ahead):
     monkeypatch.setattr(merger_module, "MAX_SEGMENTS", 20)
     offsets = [0] * (ahead + 2) + [-47 * HOUR] * (60 - ahead)
     store_runs(archive, offsets, longest=ahead)
@@ -585,7 +591,7 @@ def test_each_time_means_the_same_if_a_clock_was_ahead_for_some_runs(archive, mo
     assert [*map(after.time, stamps)] == [*map(before.time, stamps)]
 
 
-def test_each_entry_keeps_its_writer(archive):
+def test_merge_preserves_which_member_wrote_each_entry(archive):
     store_runs(archive, [0] * (2 * GROUP + KEPT))
     entries = range(1, 2 * GROUP + KEPT + 1)
     before = [Generation(archive, 1).writer(each) for each in entries]

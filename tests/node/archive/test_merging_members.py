@@ -94,7 +94,7 @@ class Workload:
         pytest.param("bucket", 2, marks=SLOW_BUCKET),
     ],
 )
-def test_failovers_and_restores_while_leaders_merge(request, tmp_path, store, kills):
+def test_restores_stay_correct_during_merges_and_failovers(request, tmp_path, store, kills):
     work = Workload(request.getfixturevalue(store))
     options = {"archive": work.archive.location, "archive_interval": SOON, **MERGES_EARLY}
     with LocalCluster(3, **options) as cluster:
@@ -127,7 +127,7 @@ def test_a_short_run_merges_one_group_of_a_backlog(sites, tmp_path):  # noqa: F8
     work.check(tmp_path / "then.db")
 
 
-def test_a_short_run_heals_a_lost_segment(sites, tmp_path, caplog):  # noqa: F811
+def test_short_run_makes_the_archive_restorable_again_after_a_lost_segment(sites, tmp_path, caplog):  # noqa: F811
     work = Workload(sites.archive, sites.key)
     with closing(sites.start("job", App)) as member:
         begin([member.address])
@@ -140,7 +140,7 @@ def test_a_short_run_heals_a_lost_segment(sites, tmp_path, caplog):  # noqa: F81
     work.check(tmp_path / "then.db", [*work.moments][-1:])
 
 
-def test_a_copy_from_before_the_merge_still_forks(sites, tmp_path):  # noqa: F811
+def test_clone_from_before_a_merge_still_forks_the_archive(sites, tmp_path):  # noqa: F811
     """The name of the copy's next segment is free again."""
     work = Workload(sites.archive, sites.key)
     with closing(sites.start("production", App)) as member:

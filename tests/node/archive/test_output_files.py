@@ -22,7 +22,7 @@ DATABASES, OPEN_FILES = 300, 64
 
 
 @pytest.mark.release
-def test_more_databases_than_open_files(folder, tmp_path):
+def test_restore_handles_more_databases_than_the_open_file_limit(folder, tmp_path):
     with closing(sqlite3.connect(tmp_path / "model")) as model:
         model.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (a)")
     content = memoryview((tmp_path / "model").read_bytes())

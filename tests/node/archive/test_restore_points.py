@@ -59,7 +59,9 @@ def wait_for(moment, eventually):
 
 
 @pytest.mark.parametrize("error", [pytest.param(HOUR, marks=needs_monotonic_waits), -30 * DAY])
-def test_a_clock_that_was_wrong(interposer, folder, tmp_path, eventually, error):
+def test_restores_hit_the_right_time_after_the_clock_was_temporarily_wrong(
+    interposer, folder, tmp_path, eventually, error
+):
     """Each moment comes back, also those in between, and when the log has been cut."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
     with LocalCluster(1, launcher=interposer.launcher, **options) as cluster:
@@ -79,7 +81,9 @@ def test_a_clock_that_was_wrong(interposer, folder, tmp_path, eventually, error)
             assert told in run("history", place).stdout
 
 
-def test_a_clock_that_stays_behind(interposer, folder, tmp_path, eventually):
+def test_restore_needs_a_stamp_instead_of_a_time_after_the_clock_jumps_back(
+    interposer, folder, tmp_path, eventually
+):
     """A time is refused, and the stamps that the error and `history` name lead to the rows."""
     options = {"archive": folder, "archive_interval": SOON}
     with ExitStack() as stack, LocalCluster(1, launcher=interposer.launcher, **options) as cluster:
@@ -103,7 +107,9 @@ def test_a_clock_that_stays_behind(interposer, folder, tmp_path, eventually):
                 assert run("restore", place, "--at", stamp, *count).stdout.split()[-1] == "21"
 
 
-def test_leaders_with_different_clocks(interposer, folder, tmp_path, eventually):
+def test_clock_skew_between_leaders_never_restores_the_wrong_state(
+    interposer, folder, tmp_path, eventually
+):
     """No moment is wrong. Those after the correction come back, and mostly all others, too."""
     options = {"archive": folder, "archive_interval": SOON}
     with LocalCluster(
@@ -128,7 +134,9 @@ def test_leaders_with_different_clocks(interposer, folder, tmp_path, eventually)
 
 
 @needs_monotonic_waits
-def test_a_start_with_a_clock_that_is_ahead(interposer, folder, tmp_path, eventually):
+def test_restores_hit_the_right_time_after_a_start_with_the_clock_ahead(
+    interposer, folder, tmp_path, eventually
+):
     """Stamps stay ahead then, also in a cluster that is restored and goes on in the archive."""
     options = {"archive": folder, "archive_interval": SOON, "launcher": interposer.launcher}
     with LocalCluster(1, **options) as cluster:
@@ -162,13 +170,13 @@ def _archive_with(tmp_path, *transactions):
     return archive
 
 
-def test_timestamps_of_an_earlier_release_that_are_still_to_come(tmp_path):
+def test_future_timestamps_of_an_earlier_release_are_reported_as_a_clock_jump(tmp_path):
     _archive_with(tmp_path, {"at": now() - 60 * 10**6}, {"at": now() + HOUR * 10**6})
     with pytest.raises(ArchiveError, match="clock jumped ahead by 60 min"):
         restore_file(str(tmp_path), "app", tmp_path / "then", time.time() - 1)
 
 
-def test_a_jump_that_an_earlier_release_has_not_recorded(tmp_path):
+def test_clock_jump_not_recorded_by_an_earlier_release_is_inferred(tmp_path):
     """It has taken over from a leader whose clock was behind."""
     first, second, third = (now() - seconds * 10**6 for seconds in (30, 20, 10))
     wrong = {"at": second, "offset": -HOUR * 10**6, "elapsed": Elapsed.MEASURED}
@@ -178,7 +186,7 @@ def test_a_jump_that_an_earlier_release_has_not_recorded(tmp_path):
 
 
 @pytest.mark.parametrize("how", ["measured", "restart", "not in the log yet"])
-def test_a_clock_that_is_ahead_removes_nothing(make_node, monkeypatch, tmp_path, how):
+def test_clock_that_is_ahead_does_not_shorten_retention(make_node, monkeypatch, tmp_path, how):
     true, error = now(), 30 * DAY * 10**6
     later = {
         "measured": {"at": true, "offset": error, "elapsed": Elapsed.MEASURED},
@@ -194,7 +202,7 @@ def test_a_clock_that_is_ahead_removes_nothing(make_node, monkeypatch, tmp_path,
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 7 * DAY * 10**6, abs=HOUR * 10**6)
 
 
-def test_retention_counts_all_stops_but_the_longest(make_node, tmp_path):
+def test_retention_period_is_extended_by_the_longest_downtime_only(make_node, tmp_path):
     """A script has run each night."""
     true, day = now(), DAY * 10**6
     archive = _archive_with(tmp_path, {"at": true})

@@ -64,7 +64,7 @@ def count(path):
         return database.execute("SELECT count(*) FROM t").fetchone()[0]
 
 
-def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
+def test_restore_and_dump_avoid_followers_with_damaged_logs(cluster, tmp_path, monkeypatch):
     # This fills a segment, so the orders come at the beginning of one, which stays open.
     execute(cluster, "CREATE TABLE filler AS SELECT randomblob(300000)")
     wait_until_level(cluster.addresses)
@@ -88,7 +88,7 @@ def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
 
 @pytest.mark.release
 @pytest.mark.parametrize("is_running", [False, True])
-def test_a_member_with_a_damaged_checkpoint_record_takes_a_copy(cluster, is_running):
+def test_member_with_a_damaged_checkpoint_record_resyncs(cluster, is_running):
     member = followers(cluster)[0]
     identity, path = member.id, member.data_dir / "base" / "mark"
     if not is_running:

@@ -59,7 +59,7 @@ def small(monkeypatch):
     monkeypatch.setattr(retention, "LARGE_UNDO", 16 * PAGE)
 
 
-def test_each_restore_point_comes_back_from_a_member(small, log):
+def test_every_restore_point_is_restored_from_a_member(small, log):
     """Also while a transaction is incomplete, and while the files lack it."""
     base = base_of(log)
     for _ in log.work(8):
@@ -72,7 +72,7 @@ def test_each_restore_point_comes_back_from_a_member(small, log):
     check(member(log), log)
 
 
-def test_each_restore_point_comes_back_from_an_archive(small, log, folder, make_writer):
+def test_every_restore_point_is_restored_from_an_archive(small, log, folder, make_writer):
     """Other leaders go on in the middle of transactions, and store copies of their files there."""
     writer, archive = make_writer(), Archive(str(folder))
     for _ in log.work(8):
@@ -94,7 +94,7 @@ def test_each_restore_point_comes_back_from_an_archive(small, log, folder, make_
     check(archive, log, middle)
 
 
-def test_an_archive_that_begins_within_a_transaction(log, folder, make_writer):
+def test_archive_begun_during_a_chunked_transaction_restores_correctly(log, folder, make_writer):
     log.commit("app", 5)
     log.close()
     writer, archive = make_writer(), Archive(str(folder))
@@ -131,7 +131,7 @@ def test_earlier_releases_refuse_chunks_in_an_archive(log, folder, make_writer):
             Kind(row[3])
 
 
-def test_a_large_transaction_is_one_landmark(log, folder, make_writer):
+def test_large_transaction_is_listed_once_in_the_history(log, folder, make_writer):
     """An abandoned one is none."""
     log.commit("app", 5)
     next(log.send("app", 20))
@@ -157,7 +157,7 @@ def begin(log, base, size=40):
 
 
 @pytest.mark.parametrize("goes_on", [False, True], ids=["start", "further"])
-def test_a_kill_within_a_large_checkpoint(small, tmp_path, monkeypatch, goes_on):
+def test_history_survives_a_kill_during_a_large_checkpoint(small, tmp_path, monkeypatch, goes_on):
     """The files have a part of the transaction then. The next attempt may have more entries."""
     calls = [(base_module.os, "rename"), (DatabaseFile, "write"), (base_module, "write_file")]
     for number in range(2, 14, 3):
@@ -179,7 +179,7 @@ def test_a_kill_within_a_large_checkpoint(small, tmp_path, monkeypatch, goes_on)
         check(member(log), log, since)
 
 
-def test_the_default_keeps_a_migration(small, log, monkeypatch):
+def test_default_history_limit_keeps_the_state_before_a_migration(small, log, monkeypatch):
     """It goes when ordinary transactions have filled the history, or many more large ones."""
     monkeypatch.setattr(retention, "MAX_BYTES", 4 * PAGE)
     base = base_of(log)
@@ -203,7 +203,7 @@ def test_the_default_keeps_a_migration(small, log, monkeypatch):
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_a_cluster_names_the_limit_of_any_member(place):
+def test_restore_error_names_kept_history_if_any_member_reports_that_limit(place):
     """Members that were copied later have no reason to give; the remedy is with the third."""
     refusals = [TOO_OLD, TOO_OLD]
     refusals.insert(place, f"{TOO_OLD}: it is limited by kept_history")
@@ -215,7 +215,7 @@ def test_a_cluster_names_the_limit_of_any_member(place):
         _try_each(refusals, refuse)
 
 
-def test_a_limit_that_is_too_small(small, log, caplog):
+def test_transaction_larger_than_the_history_limit_is_reported_as_the_cause(small, log, caplog):
     """The log, `history` and `restore --at` say why; later moments are kept again."""
     base = base_of(log, 30 * PAGE)
     since = begin(log, base)
@@ -235,7 +235,7 @@ def test_a_limit_that_is_too_small(small, log, caplog):
     check(member(log), log, since)
 
 
-def test_the_history_gives_way_as_the_disk_fills(small, log, monkeypatch, caplog):
+def test_oldest_history_is_deleted_as_the_disk_fills(small, log, monkeypatch, caplog):
     base, moments = base_of(log), []
     begin(log, base)
     for _ in range(3):
@@ -254,7 +254,7 @@ def test_the_history_gives_way_as_the_disk_fills(small, log, monkeypatch, caplog
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "zeros"])
-def test_damage_in_a_large_undo_file(small, log, damage):
+def test_damage_in_a_large_undo_file_fails_the_restore(small, log, damage):
     base = base_of(log)
     since = begin(log, base)
     log.migrate("app", 40)
@@ -274,7 +274,7 @@ def test_damage_in_a_large_undo_file(small, log, damage):
         restored(member(log), since)
 
 
-def test_a_damaged_page_is_not_kept(log):
+def test_restore_fails_for_a_page_that_was_damaged_before_it_entered_the_history(log):
     base = base_of(log)
     since = begin(log, base)
     with (base.folder / "0").open("r+b") as file:
@@ -288,7 +288,7 @@ def test_a_damaged_page_is_not_kept(log):
 
 
 @pytest.mark.parametrize("name", ["base/mark", "history/all.clock"])
-def test_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
+def test_restore_tolerates_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
     """That happens for each segment of a large transaction. The reader gets the longer end."""
     base = base_of(log)
     begin(log, base)

@@ -72,7 +72,9 @@ exec(ending)
     "ending",
     ["pass", *(pytest.param(e, marks=pytest.mark.release) for e in ("db.close()", "os._exit(0)"))],
 )
-def test_a_script_waits_for_a_store_that_answers(make_node, folder, tmp_path, eventually, ending):
+def test_exiting_script_waits_until_a_slow_store_has_its_commits(
+    make_node, folder, tmp_path, eventually, ending
+):
     """It has restored first, so it needs a segment and a base. No other time limit ends it."""
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
@@ -102,7 +104,7 @@ writer.ArchiveWriter.finishing = finishing
 """
 
 
-def test_the_next_program_is_told_to_wait_for_a_long_stop(folder, tmp_path, eventually):
+def test_connect_timeout_during_a_long_stop_advises_a_longer_timeout(folder, tmp_path, eventually):
     url = f"dqlite:///app?dir={tmp_path / 'job'}"
     options = {"archive": str(folder), "launcher": running_first(HELD_AT_THE_STOP)}
     first = connect(url, connect_timeout=60, member_options=options)
@@ -119,7 +121,7 @@ def test_the_next_program_is_told_to_wait_for_a_long_stop(folder, tmp_path, even
     connect(url, connect_timeout=60).close()
 
 
-def test_without_connect_timeout_the_next_program_outlasts_a_stop(
+def test_connect_without_a_timeout_waits_for_a_stopping_member(
     folder, tmp_path, eventually, monkeypatch
 ):
     def end_stop_when_late(*arguments, real=attach_or_start._still_stopping):
@@ -148,14 +150,16 @@ store.FolderStore.create = lambda *_: threading.Event().wait()
 """
 
 
-def test_a_silent_store_ends_the_wait_with_a_warning(make_node, folder, caplog):
+def test_stop_gives_up_on_an_unresponsive_store_with_a_warning(make_node, folder, caplog):
     with make_node(archive=folder, launcher=running_first(SILENT)) as member:
         begin([member.address])
         insert([member.address], 1)
     assert "stops before the archive has all commits" in caplog.text
 
 
-def test_each_answer_restarts_the_wait_and_a_silence_counts_once(make_node, folder, monkeypatch):
+def test_stall_timeout_restarts_on_each_response_and_expires_only_once(
+    make_node, folder, monkeypatch
+):
     seconds = count()
     monkeypatch.setattr(store_watch, "time", type("Clock", (), {"monotonic": seconds.__next__}))
     watch = StoreWatch()
@@ -174,7 +178,9 @@ def test_each_answer_restarts_the_wait_and_a_silence_counts_once(make_node, fold
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
-def test_a_running_upload_gets_the_time_for_its_size(make_node, folder, monkeypatch, has_failed):
+def test_stall_timeout_grows_with_the_size_of_a_running_upload(
+    make_node, folder, monkeypatch, has_failed
+):
     polls = []  # each takes a second
     monkeypatch.setattr(store_watch, "time", type("Clock", (), {"monotonic": polls.__len__}))
     watch = StoreWatch()
@@ -196,7 +202,7 @@ def test_a_running_upload_gets_the_time_for_its_size(make_node, folder, monkeypa
 
 
 @pytest.mark.parametrize("has_successor", [True, False])
-def test_a_stop_gives_up_for_a_successor_or_without_progress(
+def test_final_flush_gives_up_if_there_is_a_successor_or_no_progress(
     make_writer, monkeypatch, has_successor
 ):
     monkeypatch.setattr("dqlite_node.archive.writer.STOP_TIMEOUT", -1)
@@ -209,7 +215,9 @@ def test_a_stop_gives_up_for_a_successor_or_without_progress(
     assert writer._steps == (1 if has_successor else 6)
 
 
-def test_a_run_reads_no_record_of_each_earlier_one(log, folder, make_writer, requests):
+def test_store_requests_do_not_grow_with_the_number_of_earlier_runs(
+    log, folder, make_writer, requests
+):
     write(log, make_writer())
     archive, counts = Archive(str(folder)), []
     for first in (1, 101):
@@ -261,7 +269,7 @@ def test_retention_needs_few_requests_after_many_runs(make_node, folder, request
 @pytest.mark.usefixtures("unsynced")
 @pytest.mark.parametrize("restore", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_the_longest_stop_is_never_underestimated(folder, seed, restore):
+def test_longest_downtime_is_never_underestimated(folder, seed, restore):
     chance, stamps = random.Random(seed), [1000 * WEEK]
     for _ in range(chance.randrange(1, 60)):
         stamps.append(stamps[-1] + round(chance.lognormvariate(1, 2) * HOUR))
@@ -275,7 +283,7 @@ def test_the_longest_stop_is_never_underestimated(folder, seed, restore):
     assert found <= WEEK * SHORT or found in {b - a for a, b in pairwise(stamps)}
 
 
-def test_now_passes_over_generations_without_a_commit(log, folder, make_writer, caplog):
+def test_restore_to_now_skips_generations_without_a_commit(log, folder, make_writer, caplog):
     write(log, make_writer())
     archive = Archive(str(folder))
     for number in (2, 3):
@@ -286,7 +294,7 @@ def test_now_passes_over_generations_without_a_commit(log, folder, make_writer, 
 
 
 @pytest.mark.parametrize("proof", ["start", "segment", "checksums"])
-def test_now_fails_if_a_commit_is_known_to_be_missing(log, folder, make_writer, proof):
+def test_restore_to_now_fails_if_a_commit_is_known_to_be_missing(log, folder, make_writer, proof):
     write(log, make_writer())
     archive, last = Archive(str(folder)), log.stamp + (proof == "start")
     archive.begin(2, Start(log.index + 1, log.stamp + 2, log.index, last))

@@ -12,7 +12,7 @@ from dqlite_node.errors import ArchiveError
 from tests.support.syncs import syncs
 
 
-def test_one_name_at_the_same_time(tmp_path):
+def test_exactly_one_concurrent_create_of_an_object_succeeds(tmp_path):
     """One of the contents is there as a whole, also if the members have the same process id."""
     contents = [bytes([number]) * 100_000 for number in range(4)]
     with ThreadPoolExecutor(len(contents)) as pool:
@@ -25,7 +25,7 @@ def test_one_name_at_the_same_time(tmp_path):
             assert FolderStore(tmp_path).read(name) == contents[made.index(True)]
 
 
-def test_new_folders_and_removals_are_on_disk(tmp_path, monkeypatch):
+def test_new_folders_and_removals_are_fsynced(tmp_path, monkeypatch):
     store, path = FolderStore(tmp_path), tmp_path / "a" / "b" / "1"
     with syncs(monkeypatch) as synced:
         store.create("a/b/1", b"content")
@@ -36,7 +36,7 @@ def test_new_folders_and_removals_are_on_disk(tmp_path, monkeypatch):
     assert not synced.lacking(path.parent)
 
 
-def test_a_folder_that_cannot_be_listed(tmp_path):
+def test_unlistable_folder_is_an_error_and_not_an_empty_archive(tmp_path):
     """It is an error, not an empty archive."""
     folder = tmp_path / "archive"
     folder.mkdir()
@@ -61,14 +61,14 @@ def test_hidden_files_and_folders_are_not_listed(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["file/1", "folder"])
-def test_something_in_the_way_is_not_taken_for_the_content(tmp_path, name):
+def test_create_fails_if_an_unrelated_file_or_folder_blocks_the_path(tmp_path, name):
     (tmp_path / "file").touch()
     (tmp_path / "folder").mkdir()
     with pytest.raises(ArchiveError, match="File exists"):
         FolderStore(tmp_path).create(name, b"content")
 
 
-def test_others_have_no_rights(tmp_path):
+def test_archive_files_are_not_accessible_to_other_users(tmp_path):
     before = os.umask(0)
     try:
         FolderStore(tmp_path).create("a/b/1", b"content")

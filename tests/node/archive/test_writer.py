@@ -27,7 +27,9 @@ from tests.node.archive.test_archive import begin, insert, last_number
 pytestmark = pytest.mark.slow
 
 
-def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
+def test_new_generation_starts_after_the_old_one_even_if_the_clock_is_behind(
+    monkeypatch, make_node, tmp_path
+):
     """Its generation does not hide the end of the lost one."""
     monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
@@ -45,7 +47,9 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     assert Generation(archive, 2).start.at > ended_at
 
 
-def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, own_log):
+def test_resuming_after_repeated_store_failures_is_logged_once(
+    monkeypatch, make_node, tmp_path, own_log
+):
     """The writer looks for its place each time, but does not fill the log with that."""
     monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     own_log.set_level(logging.INFO, "dqlite_node")
@@ -60,7 +64,7 @@ def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, ow
     assert len(own_log.records) == 1
 
 
-def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
+def test_writer_stops_when_another_cluster_has_taken_the_archive(monkeypatch, make_node, tmp_path):
     """The first one leaves it to the second, and says so."""
     monkeypatch.setattr(libdqlite, "commit_index", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
@@ -91,7 +95,9 @@ def _writer(make_node, folder, monkeypatch):
     return ArchiveWriter(settings, MemberList(settings), keeper)
 
 
-def test_a_store_that_lists_late(monkeypatch, make_node, folder, tmp_path):
+def test_writer_finds_the_end_of_the_archive_despite_stale_listings(
+    monkeypatch, make_node, folder, tmp_path
+):
     """The next leader finds the end without a listing, and uploads nothing again."""
     writer = _writer(make_node, folder, monkeypatch)
     writer._write()
@@ -103,7 +109,9 @@ def test_a_store_that_lists_late(monkeypatch, make_node, folder, tmp_path):
     assert writer._position[:3] == end[:3]
 
 
-def test_a_lifecycle_rule(monkeypatch, make_node, folder, tmp_path, caplog):
+def test_objects_deleted_by_a_lifecycle_rule_are_stored_again(
+    monkeypatch, make_node, folder, tmp_path, caplog
+):
     """It deletes the oldest contents, one after the other."""
     writer = _writer(make_node, folder, monkeypatch)
     writer._write()
@@ -119,7 +127,7 @@ def test_a_lifecycle_rule(monkeypatch, make_node, folder, tmp_path, caplog):
     assert last_number(folder, tmp_path / "then") == 10
 
 
-def test_a_base_of_which_a_chunk_has_expired(tmp_path):
+def test_base_backup_with_a_missing_chunk_is_not_restorable(tmp_path):
     archive, place = Archive(str(tmp_path)), Position(1, Start(5, 1, 4, 1), 5)
     archive.begin(1, place.start)
     archive.put_base(1, BaseBackup("copy", 4, 1, 4, 1, ["app"], [2], 0, 0))

@@ -72,22 +72,22 @@ VALUES = [None, 0, -(2**63), 2**63 - 1, 1.5, float("inf"), "", "naïve 東京", 
 
 
 @pytest.mark.parametrize("value", VALUES)
-def test_values_come_as_they_are(connection, value):
+def test_values_round_trip_through_a_user_function(connection, value):
     found = one(connection, "SELECT same(?)", value)
     assert (type(found), found) == (type(value), value)
 
 
-def test_a_large_value(connection):
+def test_large_blob_round_trips_through_a_user_function(connection):
     data = bytes(range(256)) * 20_000
     assert one(connection, "SELECT same(?)", data) == data
 
 
-def test_rows(connection):
+def test_scalar_function_works_in_select_and_where(connection):
     found = connection.execute("SELECT title(a) FROM t WHERE title(a) <> 'Ca'").fetchall()
     assert found == [("Ab",), ("Bc",)]
 
 
-def test_aggregates(connection):
+def test_user_aggregate_works_with_groups_and_empty_input(connection):
     assert one(connection, "SELECT joined(a) FROM t") == "ABCABC"
     assert one(connection, "SELECT joined(a) || joined(title(a)) FROM t WHERE id < 3") == "ABCA" * 2
     assert one(connection, "SELECT joined(a) FROM t WHERE id > 3") is None
@@ -95,12 +95,12 @@ def test_aggregates(connection):
     assert groups == [("ABBC",), ("CA",)]
 
 
-def test_window_functions(connection):
+def test_user_aggregate_works_as_a_window_function(connection):
     sql = "SELECT joined(a) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) FROM t"
     assert connection.execute(sql).fetchall() == [("AB",), ("ABCA",), ("CABC",)]
 
 
-def test_a_collation_and_an_index(connection):
+def test_user_collation_and_function_work_in_indexes(connection):
     connection.execute("CREATE INDEX by_end ON t (a COLLATE backwards)")
     connection.execute("CREATE INDEX by_title ON t (title(a))")
     found = connection.execute("SELECT a FROM t ORDER BY a COLLATE backwards").fetchall()
@@ -109,7 +109,7 @@ def test_a_collation_and_an_index(connection):
     assert one(connection, "PRAGMA integrity_check") == "ok"
 
 
-def test_a_source_with_a_collation_is_copied(cluster, database):
+def test_load_accepts_a_collation_that_only_the_members_have(cluster, database):
     """This process lacks it, as `dqlite-py restore` and `link` do."""
     script = (
         "CREATE TABLE word (text TEXT PRIMARY KEY COLLATE backwards) WITHOUT ROWID;"
@@ -120,7 +120,7 @@ def test_a_source_with_a_collation_is_copied(cluster, database):
         assert copy.execute("SELECT text FROM word").fetchall() == [("ca",), ("ab",)]
 
 
-def test_writes_use_functions(connection):
+def test_user_function_works_in_an_update(connection):
     for _ in range(8):  # later runs may take a shorter way through the member
         connection.execute("UPDATE t SET a = title(a)")
     assert connection.execute("SELECT a FROM t").fetchall() == [("Ab",), ("Ca",), ("Bc",)]
@@ -134,7 +134,7 @@ def test_writes_use_functions(connection):
         ("SELECT crash(1)", r"the process of the function crash\(\) has ended"),
     ],
 )
-def test_errors(connection, sql, text):
+def test_failing_function_raises_and_leaves_the_connection_usable(connection, sql, text):
     with pytest.raises(OperationalError, match=text):
         connection.execute(sql)
     assert one(connection, "SELECT title('go on')") == "Go On"
@@ -157,7 +157,9 @@ def test_a_function_ends_when_it_is_cancelled(connection, computing):
 
 
 @pytest.mark.release
-def test_a_function_without_arguments_holds_up_nobody(cluster, connection, database):
+def test_slow_function_without_arguments_does_not_block_other_clients(
+    cluster, connection, database
+):
     """SQLite's own are so short that members run them between two messages."""
     calls = 8
 
@@ -174,7 +176,7 @@ def test_a_function_without_arguments_holds_up_nobody(cluster, connection, datab
         assert answers_during(work, ask) > 5 * calls  # each call takes 0.4 s
 
 
-def test_a_result_that_is_given_up(connection):
+def test_connection_works_after_abandoning_a_window_function_result(connection):
     """Nobody waits for the aggregate of a window whose rows are not read."""
     rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 30000)"
     sql = f"{rows} SELECT joined(hex(i)) OVER (ORDER BY i ROWS 3 PRECEDING), i FROM n"
@@ -184,17 +186,17 @@ def test_a_result_that_is_given_up(connection):
     assert one(connection, "SELECT title('x')") == "X"
 
 
-def test_reads_of_copies_run_at_the_leader(connection):
+def test_stale_read_can_call_a_user_function(connection):
     found = connection.execute("SELECT title(a) FROM t WHERE id = 1", consistency="stale")
     assert found.fetchall() == [("Ab",)]
 
 
-def test_programs_may_register_what_members_have(connection):
+def test_create_function_accepts_a_function_that_the_members_have(connection):
     connection.create_function("title", 1, str.title)
     assert "title" in connection.server.description
 
 
-def test_the_function_server_is_started_again(connection, computing, caplog):
+def test_killed_function_server_is_restarted(connection, computing, caplog):
     caplog.set_level(logging.INFO)
     worker = one(connection, "SELECT compute(0)")
     with open(f"/proc/{worker}/stat", encoding="utf-8") as stat:
@@ -209,7 +211,7 @@ def test_the_function_server_is_started_again(connection, computing, caplog):
     assert one(connection, "SELECT title('x')") == "X"
 
 
-def test_what_a_function_has_started_does_not_keep_a_member_from_its_end(database):
+def test_subprocess_of_a_function_does_not_block_the_members_stop(database):
     """Such a process has the member's standard error, which is logged until it ends."""
     with (
         LocalCluster(1, functions=FUNCTIONS) as cluster,
@@ -220,7 +222,7 @@ def test_what_a_function_has_started_does_not_keep_a_member_from_its_end(databas
     os.kill(process, signal.SIGKILL)
 
 
-def test_others_wait_for_nothing(certificates, database, computing):
+def test_slow_function_does_not_block_commits_of_other_clients(certificates, database, computing):
     """A function computes on the leader of a TLS cluster, which goes on replicating for others."""
     tls = certificates.member()
     with (
@@ -240,7 +242,7 @@ def test_others_wait_for_nothing(certificates, database, computing):
         assert cluster.wait_leader() == leader
 
 
-def test_what_cannot_be_loaded_says_why():
+def test_unloadable_function_fails_the_start_with_the_reason():
     for functions, text in (
         (["no_such_module:register"], "No module named 'no_such_module'"),
         ([f"sum/1={sqlfunctions.__name__}:title"], "sum cannot be replaced"),
@@ -250,7 +252,7 @@ def test_what_cannot_be_loaded_says_why():
             pass
 
 
-def test_single_functions(database):
+def test_functions_can_be_configured_one_by_one(database):
     module = sqlfunctions.__name__
     functions = [f"title/1={module}:title", f"joined/1={module}:Joined", f"rev={module}:backwards"]
     functions.append("regexp/2=operator:contains")
@@ -264,7 +266,7 @@ def test_single_functions(database):
         connection.create_function("regexp", 2, re.search)  # as SQLAlchemy does
 
 
-def test_the_options_that_errors_name_work(single, database):
+def test_functions_option_suggested_by_the_error_hint_works(single, database):
     def register(connection):
         yield partial(connection.create_function, "rank", 1, operator.neg)  # beside SQLite's rank()
         yield partial(connection.create_function, "slug", 1, str.casefold, deterministic=True)
@@ -308,7 +310,7 @@ def test_a_function_that_a_newer_django_adds_fails_only_its_statements(database)
             connection.execute("SELECT uuidv7()")
 
 
-def test_a_write_for_which_a_collation_fails_is_taken_back(connection):
+def test_write_is_rolled_back_if_its_collation_fails(connection):
     connection.execute("CREATE TABLE word (text TEXT COLLATE backwards)")
     connection.execute("CREATE INDEX by_text ON word (text)")
     connection.execute("INSERT INTO word VALUES ('a')")
@@ -320,7 +322,7 @@ def test_a_write_for_which_a_collation_fails_is_taken_back(connection):
         assert one(connection, "SELECT count(*) FROM word") == 1
 
 
-def test_a_program_registers_a_regexp_of_its_own(database):
+def test_user_regexp_function_replaces_the_built_in_one(database):
     """Members' own stands only for those that find the same."""
     functions = [f"{sqlfunctions.__name__}:register_search"]
     with (

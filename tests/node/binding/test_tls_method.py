@@ -31,19 +31,19 @@ def choose(monkeypatch):
     )
 
 
-def test_a_tested_python_calls_directly(choose):
+def test_tested_python_version_calls_openssl_directly(choose):
     assert choose() == tls_handoff.DIRECT
 
 
-def test_another_python(choose, monkeypatch):
+def test_untested_python_version_uses_the_fallback(choose, monkeypatch):
     monkeypatch.setattr(tls_handoff, "TESTED", ())
     assert "not tested with this Python" in choose()
 
 
-def test_a_python_with_openssl_linked_in(choose, monkeypatch):
+def test_python_with_statically_linked_openssl_uses_the_fallback(choose, monkeypatch):
     monkeypatch.delattr(_ssl, "__file__")
     assert "does not export" in choose()
 
 
-def test_a_failed_self_test(choose):
+def test_failed_self_test_selects_the_fallback(choose):
     assert "failed their self-test" in choose(lambda: (pair()[0], pair()[1]))

@@ -26,7 +26,7 @@ def run(*arguments):
     return CliRunner().invoke(command, [str(each) for each in arguments])
 
 
-def test_a_set_for_a_cluster(tmp_path):
+def test_command_creates_a_ca_and_private_key_pairs_for_all_roles(tmp_path):
     directory = tmp_path / "pki"
     done = run(
         directory, "--member", "10.0.0.1,db1.example", "--member", "::1", "--client", "app",
@@ -79,14 +79,14 @@ def test_ids_are_in_the_certificate(tmp_path):
 @pytest.mark.parametrize(
     "arguments", [["--member", ","], ["--member", "bücher"], ["--client", "ca"]]
 )
-def test_what_cannot_be_made(tmp_path, arguments):
+def test_invalid_arguments_exit_with_an_error_and_no_traceback(tmp_path, arguments):
     done = run(tmp_path, *arguments)
     assert done.exit_code == 1
     assert isinstance(done.exception, SystemExit)
 
 
 @pytest.mark.parametrize("wrong", [("--days", 0), ("--days", 10**9), ("--id", 0)])
-def test_a_pair_that_no_member_can_use_replaces_none(tmp_path, wrong):
+def test_invalid_renewal_keeps_the_existing_certificate(tmp_path, wrong):
     run(tmp_path, "--member", "localhost")
     before = (tmp_path / "localhost.pem").read_bytes()
     done = run(tmp_path, "--member", "localhost", "--renew", *wrong)
@@ -95,13 +95,13 @@ def test_a_pair_that_no_member_can_use_replaces_none(tmp_path, wrong):
 
 
 @pytest.mark.parametrize(("roles", "hosts"), [([], ["h"]), (["king"], ["h"]), (["member"], [])])
-def test_roles_are_checked(tmp_path, roles, hosts):
+def test_certificate_with_invalid_roles_is_not_issued(tmp_path, roles, hosts):
     make_authority(tmp_path)
     with pytest.raises(NodeError):
         issue(tmp_path, "x", roles, hosts=hosts)
 
 
-def test_half_an_authority(tmp_path):
+def test_ca_without_its_key_is_refused(tmp_path):
     make_authority(tmp_path)
     (tmp_path / "ca.key").unlink()
     with pytest.raises(NodeError) as caught:
@@ -111,7 +111,7 @@ def test_half_an_authority(tmp_path):
         issue(tmp_path, "x", ["client"])
 
 
-def test_without_cryptography(tmp_path, monkeypatch):
+def test_missing_cryptography_package_gives_an_install_hint(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(NodeError) as caught:
         make_authority(tmp_path)
@@ -119,12 +119,12 @@ def test_without_cryptography(tmp_path, monkeypatch):
     assert run(tmp_path).exit_code == 1
 
 
-def test_a_key_is_never_shown(tmp_path):
+def test_key_password_is_not_in_the_repr(tmp_path):
     shown = repr(TLSFiles("ca", "cert", "key", key_password="secret"))
     assert "secret" not in shown
 
 
-def test_a_certificate_of_another_authority():
+def test_third_party_certificate_is_parsed_and_unknown_roles_give_no_rights():
     decoded = {
         "subjectAltName": (("DNS", "*.Example.org"), ("URI", "dqlite://role/king"), ("URI", "x:y")),
         "notAfter": "Jan  5 09:34:43 2030 GMT",

@@ -40,7 +40,7 @@ def test_three_services_make_a_cluster_and_hand_over(managers, addresses):
     assert services[led - 1].stop(signal.SIGINT) == 0, services[led - 1].log()
 
 
-def test_the_first_of_three_has_started_while_it_waits(managers, addresses):
+def test_first_service_reports_ready_while_it_waits_for_the_others(managers, addresses):
     """`systemctl start` must return on the first machine before the others are set up."""
     (service,) = managers(1)
     service.start(addresses[0], "--cluster", ",".join(addresses))
@@ -49,7 +49,7 @@ def test_the_first_of_three_has_started_while_it_waits(managers, addresses):
     assert service.stop() == 0
 
 
-def test_each_option_of_the_classes_is_one_of_the_service():
+def test_run_command_has_a_flag_for_each_app_and_node_option():
     """But for those that matter only to the program that hosts the member."""
     names = [*inspect.signature(App).parameters, *inspect.signature(Node).parameters]
     wanted = {*names, *NodeOptions.__annotations__} - {"options", "node_options", "tls"}
@@ -59,7 +59,7 @@ def test_each_option_of_the_classes_is_one_of_the_service():
     assert wanted | files <= {option.name for option in run.params}
 
 
-def test_a_service_that_is_ended_while_it_joins(managers, addresses, eventually):
+def test_service_stops_cleanly_while_joining(managers, addresses, eventually):
     (service,) = managers(1)
     service.start(addresses[0], "--cluster", addresses[1], "--cluster", addresses[0])
     eventually((service.data_dir / "cluster.yaml").exists, 60)
@@ -75,7 +75,7 @@ def test_a_service_that_is_ended_while_it_joins(managers, addresses, eventually)
         (["--tls-key", "key"], 2),
     ],
 )
-def test_what_cannot_start(managers, addresses, arguments, status):
+def test_invalid_arguments_end_the_service_with_an_error(managers, addresses, arguments, status):
     (service,) = managers(1)
     service.start(addresses[0], *arguments)
     assert service.process.wait(60) == status
@@ -96,7 +96,9 @@ def test_a_service_logs_to_standard_error_and_outlives_sighup(managers, addresse
 
 
 @pytest.mark.parametrize("is_journal", [True, False])
-def test_only_the_journal_gets_priorities(managers, addresses, monkeypatch, is_journal):
+def test_log_lines_have_priority_prefixes_only_under_journald(
+    managers, addresses, monkeypatch, is_journal
+):
     (service,) = managers(1)
     stream = os.stat(service.log_path if is_journal else os.devnull)
     monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")

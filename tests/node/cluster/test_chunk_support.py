@@ -8,7 +8,7 @@ from dqlite_node.cluster.chunk_support import MAX_RECORDS, ChunkSupport
 from dqlite_node.data.directory.file_names import CHUNK_SUPPORT_FILE
 
 
-def test_an_old_record_does_not_undo_a_change(tmp_path):
+def test_merging_an_older_record_does_not_undo_a_newer_one(tmp_path):
     witness, absent = ChunkSupport(tmp_path), ChunkSupport(tmp_path)
     for is_supported in (False, True, False, True):
         witness.observe(7, is_supported=is_supported)
@@ -17,7 +17,7 @@ def test_an_old_record_does_not_undo_a_change(tmp_path):
         assert witness.known == absent.known == {7: is_supported}
 
 
-def test_those_that_are_listed_are_kept(tmp_path):
+def test_record_limit_never_evicts_current_members(tmp_path):
     support = ChunkSupport(tmp_path)
     support.merge(dict.fromkeys(range(1, 2 * MAX_RECORDS), 1))
     support.store({1})

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 MEMBER, GONE, STRANGER = 71, 72, 73
 
 
-def test_a_new_member_with_a_list_of_long_ago(make_node, tmp_path):
+def test_peer_with_an_outdated_member_list_is_recognised_by_its_own_id(make_node, tmp_path):
     """All others were replaced since the snapshot that it got: only its own id is known."""
     node = make_node(node_id=MEMBER)
     node.start()
@@ -37,7 +37,7 @@ def test_a_new_member_with_a_list_of_long_ago(make_node, tmp_path):
         known.check(node.address)
 
 
-def test_machines_that_ran_alone_and_get_a_list(hosts, eventually, caplog):
+def test_standalone_members_given_one_list_report_separate_clusters(hosts, eventually, caplog):
     three = hosts(3)
     for number in range(3):
         (app,) = three.start([number], cluster=[])

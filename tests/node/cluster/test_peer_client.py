@@ -111,7 +111,7 @@ def test_a_host_name_that_has_moved_is_followed(peer, listing, monkeypatch):
             client.inspect(address)
 
 
-def test_a_stub_server_does_not_answer_for_the_running_member(make_node, listing):
+def test_peer_client_reconnects_when_the_member_replaces_its_stub_server(make_node, listing):
     node, stub = make_node(), StubServer(HALTED, 0)
     client = listing(node.address).client(60)
     stub.bind(node.address)
@@ -141,7 +141,7 @@ def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_p
         assert parts == [b"entry"]
 
 
-def test_a_check_asks_on_a_new_connection(peer, listing, opened, monkeypatch):
+def test_identity_check_uses_a_new_connection(peer, listing, opened, monkeypatch):
     """As Raft will: a proxy may lead to another cluster by now, and keep its old connections."""
     monkeypatch.setattr(member_list, "PEER_TIMEOUT", 60)
     known = listing()
@@ -151,7 +151,7 @@ def test_a_check_asks_on_a_new_connection(peer, listing, opened, monkeypatch):
     assert [each.fileno() >= 0 for each in opened] == [True, False]
 
 
-def test_a_check_does_not_undo_what_the_leader_has_listed_meanwhile(peer, listing, monkeypatch):
+def test_identity_check_does_not_overwrite_a_newer_member_list(peer, listing, monkeypatch):
     known = listing()
     known.store([NodeInfo(peer.id, "127.0.0.1:2", Role.VOTER, False)])
     listed = [*known.members, NodeInfo(7, peer.address, Role.VOTER, False)]
@@ -162,7 +162,7 @@ def test_a_check_does_not_undo_what_the_leader_has_listed_meanwhile(peer, listin
 
 
 @pytest.mark.slow
-def test_it_follows_a_rotated_secret(make_node, listing, tmp_path):
+def test_peer_client_follows_a_rotated_secret(make_node, listing, tmp_path):
     """A peer that knows only the old one is no longer believed."""
     own, theirs = tmp_path / "own", tmp_path / "theirs"
     for file in (own, theirs):

@@ -84,13 +84,13 @@ def has_quorum(state):
 
 
 @given(clusters(), targets)
-def test_it_converges_and_stays_there(state, targets):
+def test_role_assignment_converges_in_a_bounded_number_of_changes(state, targets):
     assert next_change(settle(state, targets), targets) is None
     assert len(changes(state, targets)) <= 4 * len(state)
 
 
 @given(clusters(), targets)
-def test_no_step_costs_the_quorum_or_the_leader(state, targets):
+def test_no_role_change_loses_the_quorum_or_demotes_the_leader(state, targets):
     had_quorum = has_quorum(state)
     for change in changes(state, targets):
         assert had_quorum
@@ -103,7 +103,7 @@ def test_no_step_costs_the_quorum_or_the_leader(state, targets):
 
 
 @given(clusters(), targets)
-def test_the_numbers_are_reached_where_members_allow_it(state, targets):
+def test_voter_and_standby_targets_are_reached_where_possible(state, targets):
     if not has_quorum(state):
         assert changes(state, targets) == []
         return
@@ -162,19 +162,19 @@ def test_votes_are_spread_over_failure_domains(state, targets):
         ("VVV--", "VVV--", (3, 3)),
     ],
 )
-def test_cases(before, after, wanted):
+def test_example_clusters_settle_on_the_expected_roles(before, after, wanted):
     state = settle(members(before), Targets(*wanted))
     assert text(state) == after
 
 
-def test_votes_are_given_before_they_are_taken():
+def test_promotions_come_before_demotions():
     assert changes(members("LVvS"), Targets()) == [
         Assignment(4, VOTER),
         Assignment(3, SPARE),
     ]
 
 
-def test_a_domain_without_vote_comes_before_data_and_weight():
+def test_promotion_prefers_a_new_failure_domain_then_standbys_then_low_weight():
     state = members("L----", domains="00011", weights="01032")
     assert changes(state, Targets(standbys=0)) == [Assignment(5, VOTER), Assignment(3, VOTER)]
     state = members("L-S", weights="001")
@@ -186,7 +186,7 @@ def test_a_vote_moves_to_a_new_domain():
     assert changes(state, Targets()) == [Assignment(4, VOTER), Assignment(2, STANDBY)]
 
 
-def test_who_may_succeed():
+def test_successors_are_available_members_in_order_of_preference():
     assert successors(members("LVV"), 1) == []
     assert successors(members("LVVS-s"), 1) == [Assignment(4, VOTER), Assignment(5, VOTER)]
     assert successors(members("LVVS-"), 4) == [Assignment(5, STANDBY)]
@@ -199,6 +199,6 @@ def test_who_may_succeed():
 
 
 @pytest.mark.parametrize("wanted", [(1, 3), (4, 3), (3, -1)])
-def test_impossible_targets(wanted):
+def test_invalid_role_targets_are_refused(wanted):
     with pytest.raises(NodeError):
         RoleOptions(*wanted)

@@ -81,7 +81,7 @@ def test_a_parent_that_forgets_to_close_leaves_no_child(own, eventually, words):
     eventually(lambda: not is_process(child))
 
 
-def test_a_member_finds_what_its_owner_finds(tmp_path, port):
+def test_member_resolves_relative_import_and_extension_paths_like_its_parent(tmp_path, port):
     # Packages in a folder of the application, named by relative paths; an extension beside it.
     venv.create(tmp_path / "env")
     shutil.copy(f"{sqlite_vec.loadable_path()}.so", tmp_path)
@@ -94,7 +94,7 @@ def test_a_member_finds_what_its_owner_finds(tmp_path, port):
     )
 
 
-def test_processes_do_not_share_a_directory(own, make_node, monkeypatch):
+def test_second_process_cannot_start_a_node_in_a_used_directory(own, make_node, monkeypatch):
     monkeypatch.setattr("dqlite_node.control.attach_or_start.DETACH_TIMEOUT", 0.5)
     own("wait")
     with pytest.raises(NodeStartError):
@@ -107,7 +107,7 @@ def test_ctrl_c_does_not_reach_the_child(make_node):
 
 
 @pytest.mark.crashes
-def test_sigterm_stops_the_member_in_order(make_node, eventually):
+def test_sigterm_stops_the_member_cleanly(make_node, eventually):
     node = make_node()
     node.start()
     os.kill(node.pid, signal.SIGTERM)
@@ -131,20 +131,20 @@ def test_standard_error_is_logged_and_kept(make_node, caplog):
     assert not node.is_running
 
 
-def test_a_start_that_takes_too_long(make_node):
+def test_start_fails_after_the_start_timeout(make_node):
     node = make_node(launcher=["sh", "-c", "exec sleep 30"], start_timeout=0.3)
     with pytest.raises(NodeStartError):
         node.start()
     assert not node.is_running
 
 
-def test_a_start_may_take_any_time(make_node):
+def test_start_timeout_may_be_infinite(make_node):
     node = make_node(start_timeout=float("inf"))
     node.start()
     assert node.is_running
 
 
-def test_a_launcher_that_is_not_there(make_node):
+def test_missing_launcher_fails_the_start(make_node):
     node = make_node(launcher=["/no/such/loader"])
     with pytest.raises(NodeStartError):
         node.start()
@@ -168,7 +168,7 @@ assert not member.data_dir.parent.exists()
     subprocess.run([sys.executable, "-c", script], check=True, timeout=100)
 
 
-def test_a_burst_of_signals_does_not_keep_a_member_from_its_stop(make_node, certificates, tmp_path):
+def test_member_stops_after_a_burst_of_reload_signals(make_node, certificates, tmp_path):
     node = make_node(tls=certificates.copy(tmp_path / "own"), stop_timeout=30)
     node.start()
     for _ in range(80):
@@ -177,7 +177,7 @@ def test_a_burst_of_signals_does_not_keep_a_member_from_its_stop(make_node, cert
     node.stop()
 
 
-def test_a_program_without_standard_streams(port, tmp_path):
+def test_node_starts_with_closed_standard_streams(port, tmp_path):
     """Such as a daemon that has closed them."""
     script = (
         "import os, sys; from dqlite_node import Node; os.closerange(0, 3);"
@@ -187,7 +187,7 @@ def test_a_program_without_standard_streams(port, tmp_path):
     subprocess.run(command, check=True, timeout=100)
 
 
-def test_a_program_that_ignores_its_children(port, tmp_path):
+def test_killed_member_is_restarted_even_if_sigchld_is_ignored(port, tmp_path):
     """Nobody can tell then how a member's process has ended: it is started again."""
     script = """
 import os, signal, sys, time
@@ -204,7 +204,7 @@ with Node(sys.argv[1], sys.argv[2]) as node:
     subprocess.run(command, check=True, timeout=100)
 
 
-def test_a_restart_without_descriptors_is_tried_again(make_node, eventually, monkeypatch):
+def test_restart_is_retried_after_running_out_of_descriptors(make_node, eventually, monkeypatch):
     failures = []
 
     def fail():
@@ -220,7 +220,9 @@ def test_a_restart_without_descriptors_is_tried_again(make_node, eventually, mon
 
 
 @pytest.mark.crashes
-def test_a_member_whose_python_was_removed_is_lost(make_node, eventually, monkeypatch):
+def test_restarts_are_given_up_if_the_python_executable_was_removed(
+    make_node, eventually, monkeypatch
+):
     """So the service exits, and its manager starts the new release."""
     with make_node() as node:
         monkeypatch.setattr(sys, "executable", f"{sys.prefix}/removed/python")
@@ -228,7 +230,7 @@ def test_a_member_whose_python_was_removed_is_lost(make_node, eventually, monkey
         eventually(lambda: node.is_lost)
 
 
-def test_a_long_log_is_emptied_and_read_on(make_node, eventually, caplog):
+def test_long_stderr_file_is_truncated_and_logging_continues(make_node, eventually, caplog):
     with make_node() as node, open(f"/proc/{node.pid}/fd/2", "ab", buffering=0) as log:
         log.write(b"<10>filler\n" * 4000)
         eventually(lambda: os.fstat(log.fileno()).st_size < 4000)

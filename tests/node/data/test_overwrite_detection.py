@@ -53,7 +53,9 @@ def copy(states, data_dir):
     ("present", "copied", "row"),
     [("new", "old", 1), ("killed", "new", 2), ("killed", "old", 1), ("last", "killed", 3)],
 )
-def test_an_older_copy_is_refused_and_the_hint_brings_it_back(copy, data_dir, present, copied, row):
+def test_older_copy_over_newer_files_is_refused_with_a_working_hint(
+    copy, data_dir, present, copied, row
+):
     copy(present), copy(copied)
     with pytest.raises(OperationalError, match="a copy was put over it") as raised:
         sql_in(data_dir, SELECT)
@@ -65,13 +67,13 @@ def test_an_older_copy_is_refused_and_the_hint_brings_it_back(copy, data_dir, pr
 @pytest.mark.parametrize(
     ("present", "copied", "row"), [("old", "new", 2), ("new", "killed", 3), ("killed", "last", 4)]
 )
-def test_a_newer_copy_opens(copy, data_dir, present, copied, row):
+def test_newer_copy_over_older_files_opens(copy, data_dir, present, copied, row):
     copy(present), copy(copied)
     assert sql_in(data_dir, SELECT) == [(row,)]
 
 
 @pytest.mark.parametrize(("statement", "row"), [("UPDATE t SET n = 5", 5), (SELECT, 3)])
-def test_a_copy_opens_that_is_faster_than_the_member(copy, data_dir, tmp_path, statement, row):
+def test_copy_taken_before_the_member_has_stopped_opens(copy, data_dir, tmp_path, statement, row):
     """The member is paused, so it has not noticed that its program has ended."""
     backup = shutil.copytree(copy("killed"), tmp_path / "backup")
     pause = f"""
@@ -88,12 +90,12 @@ os.kill(Peer.of(channel).pid, {signal.SIGSTOP:d}), os._exit(0)
     assert sql_in(backup, SELECT) == [(row,)]
 
 
-def test_a_newer_copy_opens_after_a_look_into_the_backup(copy, data_dir):
+def test_newer_copy_over_a_backup_that_was_queried_opens(copy, data_dir):
     assert sql_in(copy("new"), SELECT) == [(2,)]
     assert sql_in(copy("killed"), SELECT) == [(3,)]
 
 
-def test_a_reader_s_copy_gets_no_segment_of_a_later_run(copy, data_dir, tmp_path):
+def test_copy_of_a_read_only_run_put_over_later_data_is_refused(copy, data_dir, tmp_path):
     backup = tmp_path / "backup"
     copying = f"os.system({shlex.join(['cp', '-a', str(data_dir), str(backup)])!r})"
     script_in(copy("new"), SELECT, ending=copying)
@@ -167,7 +169,9 @@ def test_merged_and_deleted_segments_are_stale():
     ],
     ids=["without its open segment", "interrupted", "of an earlier release"],
 )
-def test_a_copy_that_cannot_be_checked_is_refused_by_all(copy, data_dir, present, copied, missing):
+def test_unverifiable_copy_is_refused_by_start_history_and_recovery(
+    copy, data_dir, present, copied, missing
+):
     copy(present), copy(copied, ignore=shutil.ignore_patterns(*missing))
     with pytest.raises(OperationalError, match="a copy was put over it"):
         sql_in(data_dir, SELECT)
@@ -177,7 +181,7 @@ def test_a_copy_that_cannot_be_checked_is_refused_by_all(copy, data_dir, present
         recovery.prepare()
 
 
-def test_a_damaged_manifest_stops_no_start(copy, data_dir):
+def test_damaged_manifest_does_not_prevent_the_start(copy, data_dir):
     copy("old")
     path = member_folder(data_dir) / MANIFEST
     path.write_text(path.read_text().replace('"committed": ', '"committed": 9'))

@@ -30,7 +30,7 @@ from dqlite_node.data.resync_request import ResyncRequest, read_resync, write_re
 from dqlite_node.data.verification_result import CopyStatus, read_copy_status, write_copy_status
 
 
-def test_the_checkpoint_record():
+def test_checkpoint_record_keeps_its_stored_format():
     record = CheckpointRecord(5, 2, 6, 3, "01", ("app",), 4, 99)
     assert record.to_json().partition(b", ")[2] == (
         b'"index": 5, "term": 2, "begun": 6, "changed": 3, "configuration": "01",'
@@ -39,7 +39,7 @@ def test_the_checkpoint_record():
     assert CheckpointRecord.from_json(record.to_json()) == record
 
 
-def test_the_origin(tmp_path):
+def test_origin_record_keeps_its_stored_format(tmp_path):
     origin = Origin("moved", "noon", 2, (3,), ("a",), True, ("b",), (Source((4,), 5),))
     write_lineage(tmp_path, 1, origin)
     assert yaml.safe_load((tmp_path / "origin.yaml").read_text()) == yaml.safe_load(
@@ -49,7 +49,7 @@ def test_the_origin(tmp_path):
     assert read_origin(tmp_path, 1) == origin
 
 
-def test_the_successor(tmp_path):
+def test_successor_record_keeps_its_stored_format(tmp_path):
     successor = Successor("restored", "noon", 2, ("a",))
     write_lineage(tmp_path, 1, successor)
     assert yaml.safe_load((tmp_path / "replaced.yaml").read_text()) == yaml.safe_load(
@@ -58,14 +58,14 @@ def test_the_successor(tmp_path):
     assert read_successor(tmp_path, 1) == successor
 
 
-def test_the_resync_request(tmp_path):
+def test_resync_request_keeps_its_stored_format(tmp_path):
     request = ResyncRequest("why", ("a",))
     write_resync(tmp_path, request)
     assert (tmp_path / "base/replace").read_text() == '{"reason": "why", "sources": ["a"]}'
     assert read_resync(tmp_path) == request
 
 
-def test_the_copy_status(tmp_path):
+def test_copy_status_keeps_its_stored_format(tmp_path):
     status = CopyStatus("why", True, None, False, True, ("app",), False)
     write_copy_status(tmp_path, status)
     assert (tmp_path / "base/finding").read_text() == (
@@ -75,7 +75,7 @@ def test_the_copy_status(tmp_path):
     assert read_copy_status(tmp_path) == status
 
 
-def test_the_manifest(tmp_path):
+def test_manifest_keeps_its_stored_keys(tmp_path):
     def keys():
         return list(json.loads((tmp_path / "member.files").read_text().splitlines()[0]))
 
@@ -86,7 +86,7 @@ def test_the_manifest(tmp_path):
     assert keys() == ["committed", "sizes"]
 
 
-def test_a_base_backup(tmp_path):
+def test_base_backup_record_keeps_its_stored_format(tmp_path):
     archive, backup = Objects(str(tmp_path)), BaseBackup("f", 1, 2, 3, 4, ["app"], [5], 6, 7)
     archive.put_base(1, backup)
     assert archive.get(f"000001/base/{1:016}") == (
@@ -96,7 +96,7 @@ def test_a_base_backup(tmp_path):
     assert Generation(archive, 1).bases == [backup]
 
 
-def test_the_records_that_an_archive_stores_as_arrays(tmp_path):
+def test_term_and_checksum_records_keep_their_field_order(tmp_path):
     archive = Objects(str(tmp_path))
     term = Term(
         number=1,

@@ -40,7 +40,7 @@ def add(operator, name, **rights):
     return {"user": name, "password": operator.add_user(name, **rights)}
 
 
-def test_grants_keep_a_transaction_and_a_demotion_restores_the_databases(address, operator):
+def test_grants_keep_connections_open_and_demotion_restores_database_limits(address, operator):
     login = add(operator, "web", databases=["one"])
     with closing(connect(address, "one", **login)) as connection:
         connection.execute("CREATE TABLE t (x)")
@@ -62,7 +62,9 @@ def test_a_long_list_of_databases_is_cut_in_the_error(address, operator):
 
 
 @pytest.mark.parametrize("role", ["reader", "client"])
-def test_a_user_with_endless_queries_is_removed(address, operator, database, role, eventually):
+def test_removing_a_user_cancels_their_running_queries(
+    address, operator, database, role, eventually
+):
     login = add(operator, role, role=role)
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
         writer, *busy = (
@@ -82,7 +84,7 @@ def test_a_user_with_endless_queries_is_removed(address, operator, database, rol
 
 
 @pytest.mark.parametrize("first", ["n,,n=web,r=abc", "p=tls-exporter,,n=web,r=abc", "nonsense"])
-def test_a_login_of_another_kind_gets_a_failure(address, first):
+def test_unsupported_login_mechanism_gets_a_failure_response(address, first):
     with login_context().wrap_socket(socket.create_connection(split_address(address), 30)) as peer:
         peer.sendall(pack(first))
         answer = peer.recv(1024)
@@ -90,7 +92,9 @@ def test_a_login_of_another_kind_gets_a_failure(address, first):
     assert b"tls-server-end-point" in answer
 
 
-def test_comments_and_mistakes_in_the_file(make_node, tmp_path, eventually, caplog):
+def test_comments_and_errors_in_the_secret_file_are_reported(
+    make_node, tmp_path, eventually, caplog
+):
     file = replace_secrets(tmp_path / "secret", OLD, f"#{NEW}")
     with make_node(secret_file=file) as node:
         eventually(lambda: "a comment in line 2 of its secret" in caplog.text)
@@ -111,7 +115,9 @@ def test_comments_and_mistakes_in_the_file(make_node, tmp_path, eventually, capl
             connect(node.address, secret=OLD)
 
 
-def test_an_unusable_certificate_is_trouble(make_node, certificates, tmp_path, eventually):
+def test_missing_certificate_file_is_reported_until_it_returns(
+    make_node, certificates, tmp_path, eventually
+):
     cert = Path(shutil.copy(certificates.path("member.pem"), tmp_path))
     with make_node(tls=replace(certificates.member(), cert=cert)) as node:
         assert is_secured(node.data_dir)

@@ -62,14 +62,14 @@ def is_let_in(address, **options):
     return False
 
 
-def test_all_members_are_secured(secured, operator):
+def test_cluster_refuses_clients_without_the_right_secret(secured, operator):
     assert {operator.profile(each).access for each in secured.addresses} == {"secured"}
     for options in ({}, {"secret": NEW}):
         with pytest.raises(AuthenticationError):
             rows(secured.addresses, "app", **options)
 
 
-def test_a_removed_user_is_out_everywhere(secured, operator, database, eventually):
+def test_removed_user_is_locked_out_of_all_members(secured, operator, database, eventually):
     login = {"user": "leaver", "password": operator.add_user("leaver")}
     eventually(lambda: all(is_let_in(each, **login) for each in secured.addresses))
     with closing(connect(secured.addresses, database, begin="immediate", **login)) as connection:
@@ -96,7 +96,7 @@ def test_users_get_in_after_a_restart_without_a_leader(secured, operator, eventu
         secured.heal(60)
 
 
-def test_a_member_that_was_away_learns_of_a_removal(secured, operator, eventually):
+def test_returning_member_locks_out_a_user_removed_meanwhile(secured, operator, eventually):
     login = {"user": "gone", "password": operator.add_user("gone")}
     path = secured.members[2].data_dir / USERS_FILE
     eventually(lambda: path.exists() and "gone" in path.read_text())
@@ -108,7 +108,7 @@ def test_a_member_that_was_away_learns_of_a_removal(secured, operator, eventuall
     eventually(lambda: not is_let_in(secured.addresses[2], **login))
 
 
-def test_removal_comparison_and_going_back(
+def test_drop_verify_and_restore_work_on_a_secured_cluster(
     secured, operator, database, tmp_path, port, eventually, own_log
 ):
     login = {"user": "kept", "password": operator.add_user("kept", databases=[database])}
@@ -147,7 +147,9 @@ def counted_logins():
 
 
 @pytest.mark.release
-def test_kept_connections_tell_of_a_dead_member_and_of_a_new_leader(secured, tmp_path, eventually):
+def test_reused_peer_connections_notice_a_dead_member_and_a_new_leader(
+    secured, tmp_path, eventually
+):
     number = secured.leader_index(30)
     lost, other = secured.addresses[number], secured.addresses[number - 1]
     known = MemberList(replace(secured.members[0]._settings, data_dir=str(tmp_path)))
@@ -184,20 +186,20 @@ def test_the_secret_is_shown_nowhere(secured, operator):
 
 
 @pytest.mark.parametrize("secret", ["", "short", "open", f"{OLD} short", OLD.encode()])
-def test_a_bad_secret(make_node, secret):
+def test_invalid_secret_is_refused_without_being_shown(make_node, secret):
     with pytest.raises(NodeError, match="secret") as caught:
         make_node(secret=secret)
     assert OLD not in str(caught.value)
 
 
 @pytest.mark.parametrize("name", ["DQLITE_SECRET", "DQLITE_SECRET_FILE"])
-def test_an_empty_variable(make_node, monkeypatch, name):
+def test_empty_secret_variable_is_refused(make_node, monkeypatch, name):
     monkeypatch.setenv(name, "")
     with pytest.raises(NodeError, match=name):
         make_node()
 
 
-def test_a_bad_file(make_node, tmp_path):
+def test_empty_secret_file_or_path_is_refused(make_node, tmp_path):
     with pytest.raises(NodeError, match="secret_file is empty"):
         make_node(secret_file="")
     node = make_node(secret_file=replace_secrets(tmp_path / "secret"))
@@ -224,7 +226,7 @@ def test_an_app_and_a_url_share_a_secured_member(data_dir, port, tmp_path):
             engine.dispose()
 
 
-def test_the_environment_secures_a_url_with_an_address(data_dir, port, monkeypatch):
+def test_secret_variable_secures_a_member_started_by_a_url(data_dir, port, monkeypatch):
     address = f"127.0.0.1:{port}"
     monkeypatch.setenv("DQLITE_SECRET", OLD)
     with closing(connect(f"dqlite:///app?dir={data_dir / 'public'}&address={address}")):
@@ -234,7 +236,9 @@ def test_the_environment_secures_a_url_with_an_address(data_dir, port, monkeypat
         assert connection.execute("SELECT 1").fetchall() == rows(app.url("app"), None)
 
 
-def test_a_service_that_is_half_secured(managers, port, tmp_path, eventually):
+def test_service_warns_while_its_secret_file_still_allows_open_access(
+    managers, port, tmp_path, eventually
+):
     address, file = f"127.0.0.1:{port}", replace_secrets(tmp_path / "secret", "open", OLD)
     file.chmod(0o644)
     (service,) = managers(1)
@@ -252,7 +256,7 @@ def test_a_service_that_is_half_secured(managers, port, tmp_path, eventually):
     assert "is open: anyone" not in service.log()  # on loopback
 
 
-def test_a_member_with_another_secret_says_so(secured, make_node, eventually):
+def test_member_with_the_wrong_secret_reports_the_mismatch(secured, make_node, eventually):
     with make_node(node_id=None, cluster=secured.addresses, secret=NEW) as node:
         eventually(lambda: "does not have this secret" in node.trouble)
 
@@ -271,7 +275,7 @@ def test_a_wiped_member_copies_from_the_others(hosts, database, eventually):
 
 @pytest.mark.root
 @pytest.mark.parametrize(("secret", "count"), [(None, 1), (f"open {OLD}", 1), (OLD, 0)])
-def test_an_exposed_member_says_so_once(make_node, caplog, secret, count):
+def test_member_reachable_without_a_secret_warns_once(make_node, caplog, secret, count):
     caplog.set_level(logging.WARNING)
     node = make_node("127.0.0.1:9001", bind_address="0.0.0.0:9001", secret=secret)
     with Network(1) as network, network.inside(1), node:

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 ADDRESS = "127.0.0.1:9001"
 
 
-def test_a_pair_that_fits(certificates):
+def test_valid_member_certificate_loads_for_each_of_its_hosts(certificates):
     for address in (ADDRESS, "localhost:1", "[::1]:9001"):
         own = load(certificates.member(), address).own
         assert own.roles == {"member"}
@@ -34,44 +34,46 @@ def test_a_pair_that_fits(certificates):
     "name",
     ["client", "operator", "elsewhere", "expired", "misnumbered", "other/member", "missing"],
 )
-def test_a_pair_that_no_peer_would_accept(certificates, name):
+def test_certificate_that_peers_would_reject_is_refused_with_a_hint(certificates, name):
     with pytest.raises(NodeStartError) as caught:
         load(certificates.member(name), ADDRESS)
     assert caught.value.address == ADDRESS
     assert caught.value.hint
 
 
-def test_files_that_do_not_fit_together(certificates):
+def test_mismatched_key_and_certificate_are_refused(certificates):
     files = dataclasses.replace(certificates.member(), key=certificates.path("client.key"))
     with pytest.raises(NodeStartError):
         load(files, ADDRESS)
 
 
-def test_a_shared_name(certificates):
+def test_certificate_may_match_server_name_instead_of_the_address(certificates):
     files = certificates.member("elsewhere", server_name="elsewhere.example")
     assert load(files, ADDRESS).own.holds("elsewhere.example")
 
 
 @pytest.mark.parametrize("change", [{"default_role": "king"}, {"connections": 0}])
-def test_impossible_settings(change):
+def test_invalid_tls_settings_are_refused(change):
     with pytest.raises(NodeError):
         TLSFiles("ca.pem", "own.pem", **change)
 
 
-def test_relative_paths_are_settled_at_once(tmp_path, monkeypatch):
+def test_relative_paths_are_resolved_at_construction(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     files = TLSFiles("ca.pem", "own.pem", "own.key")
     monkeypatch.chdir("/")
     assert files.ca == str(tmp_path / "ca.pem")
 
 
-def test_they_travel_as_json(certificates):
+def test_tls_files_round_trip_through_json(certificates):
     files = certificates.member(server_name="x", key_password="secret", connections=7)
     assert TLSFiles.from_json(json.loads(json.dumps(dataclasses.asdict(files)))) == files
     assert TLSFiles.from_json(None) is None
 
 
-def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, own_log):
+def test_refresh_loads_valid_new_certificates_and_ignores_invalid_ones(
+    certificates, tmp_path, own_log
+):
     files = certificates.copy(tmp_path / "own")
     ring = Keyring(files, ADDRESS)
     first = ring.current
@@ -91,7 +93,9 @@ def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, own_lo
     assert ring.current is not current
 
 
-def test_a_certificate_that_is_valid_soon(certificates, tmp_path, own_log, monkeypatch):
+def test_not_yet_valid_certificate_is_loaded_once_it_becomes_valid(
+    certificates, tmp_path, own_log, monkeypatch
+):
     """The clock of the machine that has made it is ahead."""
     monkeypatch.setattr("dqlite_node.cli.certificates.CLOCK_SKEW", timedelta(seconds=-3))
     issue(certificates.directory, "soon", ["member"], hosts=HOSTS, ids=[3])
@@ -105,7 +109,7 @@ def test_a_certificate_that_is_valid_soon(certificates, tmp_path, own_log, monke
     assert len(own_log.records) <= 1
 
 
-def test_half_a_change_is_survived(certificates, tmp_path):
+def test_old_certificate_stays_in_use_while_the_key_file_is_missing(certificates, tmp_path):
     files = certificates.copy(tmp_path / "own")
     ring = Keyring(files, ADDRESS)
     first = ring.current
@@ -118,7 +122,7 @@ def test_half_a_change_is_survived(certificates, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "warnings"), [("member", 0), ("ending", 1)])
-def test_the_end_is_told_two_weeks_before_once(certificates, own_log, name, warnings):
+def test_expiring_certificate_warns_once(certificates, own_log, name, warnings):
     ring = Keyring(certificates.member(name), ADDRESS)
     ring.warn_of_expiry()
     ring.warn_of_expiry()
@@ -126,7 +130,7 @@ def test_the_end_is_told_two_weeks_before_once(certificates, own_log, name, warn
 
 
 @pytest.mark.slow
-def test_an_authority_that_ends_first(tmp_path, own_log):
+def test_expiring_ca_is_reported_in_the_log_and_in_health(tmp_path, own_log):
     authority, _ = make_authority(tmp_path / "pki", days=3)
     files = TLSFiles(authority.cert, *issue(tmp_path / "pki", "own", ["member"], hosts=HOSTS))
     Keyring(files, ADDRESS).warn_of_expiry()
@@ -141,7 +145,7 @@ def test_an_authority_that_ends_first(tmp_path, own_log):
 
 
 @pytest.mark.parametrize("days", [1, 40 * 365])  # from 2050 on, years have four digits
-def test_key_and_expiry_of_a_certificate(tmp_path, days):
+def test_public_key_and_expiry_are_parsed_from_a_certificate(tmp_path, days):
     pem = make_authority(tmp_path, days=days)[0].cert.read_text()
     link, known = (
         Link.from_der(ssl.PEM_cert_to_DER_cert(pem)),
@@ -151,7 +155,7 @@ def test_key_and_expiry_of_a_certificate(tmp_path, days):
     assert link.key.endswith(known.public_key().public_numbers().y.to_bytes(32, "big"))
 
 
-def test_authorities_in_a_folder(certificates, tmp_path):
+def test_ca_folder_loads_only_files_with_hashed_names(certificates, tmp_path):
     (tmp_path / "0123abcd.0").write_text(Path(certificates.path("ca.pem")).read_text())
     (tmp_path / "unused.pem").write_text(Path(certificates.path("other/ca.pem")).read_text())
     found = dataclasses.replace(certificates.member(), ca=tmp_path).authorities()

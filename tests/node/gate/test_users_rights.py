@@ -53,7 +53,7 @@ def kept(connection):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_reader_changes_nothing_and_goes_on(connect, autocommit):
+def test_reader_is_denied_writes_and_can_still_read(connect, autocommit):
     reader = connect("reader", autocommit=autocommit)
     for sql in (
         "INSERT INTO kept VALUES (8)",
@@ -105,13 +105,13 @@ def test_readers_and_writers_do_not_wait_for_each_other(secured):
 
 @pytest.mark.parametrize("consistency", ["leader", "linearizable", "session", "stale"])
 @pytest.mark.parametrize("who", ["shop-reader", "backup.pem"])
-def test_a_reader_has_each_consistency(connect, who, consistency):
+def test_reader_can_use_every_consistency_level(connect, who, consistency):
     assert kept(connect(who, consistency=consistency, autocommit=True)) == [(7,)]
     assert kept(connect(who, consistency=consistency)) == [(7,)]
 
 
 @pytest.mark.parametrize("begin", ["deferred", "concurrent"])
-def test_a_reader_runs_transactions(connect, begin):
+def test_reader_can_use_run_transaction_only_for_reads(connect, begin):
     reader = connect("reader", begin=begin)
     assert run_transaction(reader, kept) == [(7,)]
     run_transaction(connect("writer"), kept)  # now there is a table of tokens
@@ -121,7 +121,7 @@ def test_a_reader_runs_transactions(connect, begin):
 
 
 @pytest.mark.parametrize("database", [OWN, ""])
-def test_a_reader_leaves_no_setting_for_the_reads_of_others(secured, database):
+def test_reader_cannot_set_pragmas_that_affect_other_users(secured, database):
     with secured.raw("writer") as other, secured.raw("shop-reader") as reader:
         for prefix in ("", "EXPLAIN "):
             with pytest.raises(Refused, match="only a single SELECT"):
@@ -134,7 +134,7 @@ def test_a_reader_leaves_no_setting_for_the_reads_of_others(secured, database):
 
 
 @pytest.mark.parametrize("who", ["shop-writer", "client.pem"])
-def test_an_application_has_what_it_needs(secured, connect, who):
+def test_application_user_may_migrate_lock_write_and_drop_its_database(secured, connect, who):
     url = f"dqlite://{secured.cluster.addresses[0]}/shop-spare"
     engine = sa.create_engine(url, connect_args=secured.options(who))
     with engine.connect() as connection:
@@ -161,13 +161,13 @@ def test_an_application_has_what_it_needs(secured, connect, who):
 
 
 @pytest.mark.parametrize("who", ["shop-reader", "client.pem"])
-def test_the_applications_functions_may_be_named_like_the_members(secured, connect, who):
+def test_user_function_with_the_dqlite_prefix_needs_no_extra_rights(secured, connect, who):
     assert connect(who).execute("SELECT dqlite_own(-2)").fetchall() == [(2,)]
     with secured.raw(who) as raw, pytest.raises(Refused, match="backup"):
         raw.read_copy("", "SELECT dqlite_files()")
 
 
-def test_a_user_of_named_databases_cannot_compare_copies(secured):
+def test_user_limited_to_some_databases_cannot_run_verify(secured):
     with secured.client("shop-writer") as client, pytest.raises(PermissionDenied):
         client.verify()
 
@@ -183,7 +183,7 @@ def test_a_user_dumps_its_own_database(secured, tmp_path, monkeypatch, large):
         assert kept(copy) == [(7,)]
 
 
-def test_other_databases_look_like_none(connect):
+def test_forbidden_and_missing_databases_give_the_same_error(connect):
     texts = set()
     for name in (OTHER, "unknown"):
         with pytest.raises(PermissionDenied) as caught:
@@ -199,7 +199,7 @@ def test_no_statement_reaches_another_database(secured):
                 raw.execute(sql)
 
 
-def test_lists_leave_other_databases_out(secured, connect):
+def test_listings_hide_forbidden_databases(secured, connect):
     other = connect("writer", OTHER, begin="immediate")
     other.acquire_lock(OTHER)
     other.execute("UPDATE kept SET x = 8")
@@ -244,7 +244,9 @@ def test_the_users_database_cannot_be_removed(secured):
         ("reader", "operator", (Request.QUERY_SQL, 0, ENDLESS, ())),
     ],
 )
-def test_statements_are_for_their_owner_and_operators(secured, eventually, owner, canceller, asked):
+def test_only_owner_and_operators_see_and_cancel_a_statement(
+    secured, eventually, owner, canceller, asked
+):
     def sessions(client):
         return [each.session for each in client.inspect().statements if each.sql == ENDLESS]
 
@@ -276,7 +278,7 @@ def test_a_write_lock_shows_its_statement_to_its_owner_and_operators(secured, co
     assert kept(holder) == [(1234,)]
 
 
-def test_others_neither_read_a_receipt_nor_close_its_connection(secured):
+def test_other_users_can_neither_read_a_commit_receipt_nor_close_its_connection(secured):
     with ExitStack() as stack:
         own, asker, *others = (
             stack.enter_context(secured.raw(who, database=OWN))
@@ -289,7 +291,7 @@ def test_others_neither_read_a_receipt_nor_close_its_connection(secured):
         assert {client.ask(each, n) for each in others for n in (0, 1)} == {Outcome(UNKNOWN)}
 
 
-def test_the_outcome_of_a_request_that_is_unread_in_a_tunnel(secured):
+def test_request_still_buffered_in_tls_is_settled_as_not_applied(secured):
     with secured.raw("writer", database=OWN) as own, secured.raw("writer", database=OWN) as asker:
         client = Enrolled(own)
         client.write("CREATE TABLE unread (x)")

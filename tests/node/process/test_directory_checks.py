@@ -72,7 +72,7 @@ def scribble(path):
         ("restoring", Path.touch, "has not finished"),
     ],
 )
-def test_what_a_start_refuses(folder, data_dir, name, harm, saying):
+def test_doctor_reports_damage_that_would_prevent_a_start(folder, data_dir, name, harm, saying):
     harm(max(folder.glob(name), default=folder / name))
     before = content_of(data_dir)
     assert saying in problem(data_dir)
@@ -81,13 +81,13 @@ def test_what_a_start_refuses(folder, data_dir, name, harm, saying):
         sql_in(data_dir, "SELECT 1")
 
 
-def test_a_secured_directory_is_no_fault(folder, data_dir):
+def test_doctor_accepts_a_secured_directory(folder, data_dir):
     mark_secured(folder)
     assert "secured" in [fact.name for fact in doctor.directory(data_dir)]
     assert not problem(data_dir)
 
 
-def test_a_kill_during_a_checkpoint_is_no_fault(folder, data_dir):
+def test_doctor_accepts_an_interrupted_checkpoint(folder, data_dir):
     begun = Base(folder).checkpoint.up_to(closed_segments(folder)[-1].last)
     (folder / "base/mark").write_bytes(begun.to_json())
     with (folder / "base/0").open("ab") as file:
@@ -97,7 +97,7 @@ def test_a_kill_during_a_checkpoint_is_no_fault(folder, data_dir):
 
 
 @pytest.mark.parametrize("commits", [200, pytest.param(8000, marks=pytest.mark.release)])
-def test_a_busy_member_is_no_fault(make_node, commits):
+def test_doctor_accepts_the_directory_of_a_busy_member(make_node, commits):
     def write():
         with closing(connect(member.address, "app", autocommit=True, secret=SECRET)) as db:
             db.execute("CREATE TABLE t (a PRIMARY KEY, b)")

@@ -75,7 +75,7 @@ def await_rest(tmp_path, eventually):
     return wait
 
 
-def test_a_private_member(tmp_path, recorder, await_rest):
+def test_idle_private_member_opens_no_connection_and_writes_no_file(tmp_path, recorder, await_rest):
     with closing(App(tmp_path / "data", launcher=recorder)) as app:
         app.start()
         app.ready(60)
@@ -83,7 +83,9 @@ def test_a_private_member(tmp_path, recorder, await_rest):
         await_rest([app.node])
 
 
-def test_secured_applications_with_a_spare_and_an_archive(hosts, tmp_path, recorder, await_rest):
+def test_idle_cluster_with_an_archive_opens_no_connection_and_writes_no_file(
+    hosts, tmp_path, recorder, await_rest
+):
     (tmp_path / "archive").mkdir()
     options = {"voters": 3, "standbys": 0, "adjust_interval": 4, "network_latency_ms": 100}
     apps = hosts(4).start(
@@ -94,6 +96,6 @@ def test_secured_applications_with_a_spare_and_an_archive(hosts, tmp_path, recor
 
 
 @pytest.mark.release
-def test_open_nodes(recorder, await_rest):
+def test_idle_unsecured_cluster_opens_no_connection_and_writes_no_file(recorder, await_rest):
     with LocalCluster(3, launcher=recorder, network_latency_ms=100) as cluster:
         await_rest(cluster.members)

@@ -35,7 +35,7 @@ def start(tmp_path, own_log):
     return start
 
 
-def test_each_loss_of_the_archive_is_reported_once(start, tmp_path):
+def test_start_without_the_previous_archive_option_warns_once(start, tmp_path):
     assert start() == start("/mnt/old") == start("/mnt/new") == start("/mnt/new") == []
     assert own_files(tmp_path) == list(tmp_path.iterdir()) != []
     (warning,) = start()
@@ -44,7 +44,7 @@ def test_each_loss_of_the_archive_is_reported_once(start, tmp_path):
     assert start() == [warning]
 
 
-def test_a_copy_is_not_told_to_open_the_archive_of_the_original(start, tmp_path):
+def test_copied_directory_does_not_warn_about_the_archive_of_the_original(start, tmp_path):
     (original := tmp_path / "original").mkdir()
     start("/mnt/backup", original)
     assert start(None, shutil.copytree(original, tmp_path / "copy")) == []
@@ -53,7 +53,7 @@ def test_a_copy_is_not_told_to_open_the_archive_of_the_original(start, tmp_path)
     assert WARNING in start(None, link)[0]
 
 
-def test_a_copy_at_the_same_path_of_another_host_is_not_told_either(start, monkeypatch):
+def test_copy_at_the_same_path_on_another_host_does_not_warn(start, monkeypatch):
     start("/mnt/backup")
     monkeypatch.setattr("socket.gethostname", lambda: "laptop")
     assert start() == []

@@ -35,7 +35,7 @@ pytestmark = pytest.mark.slow
 # --- options --------------------------------------------------------------------------------------
 
 
-def test_options_are_set(make_node):
+def test_libdqlite_options_are_accepted_and_pool_threads_takes_effect(make_node):
     snapshots = {"snapshot_params": (4, 8), "snapshot_strategy": "dynamic"}
     with make_node(
         snapshot_compression=True,
@@ -49,7 +49,7 @@ def test_options_are_set(make_node):
         assert 40 < len(os.listdir(f"/proc/{member.pid}/task")) < 60
 
 
-def test_options_that_every_libdqlite_has(make_node):
+def test_basic_options_are_accepted_and_failure_domain_takes_effect(make_node):
     member = make_node(
         network_latency_ms=30, failure_domain=2**63, snapshot_params=(4, 8), auto_recovery=True
     )
@@ -57,7 +57,7 @@ def test_options_that_every_libdqlite_has(make_node):
         assert client.describe(member.address).failure_domain == 2**63
 
 
-def test_auto_recovery_is_a_choice(make_node):
+def test_member_with_a_damaged_segment_starts_only_with_auto_recovery(make_node):
     """The error names a damaged segment; with auto_recovery the member starts without its rows."""
     options = {"snapshot_params": (2, 4)}
     with make_node(**options) as member, Client(member.address) as client:
@@ -92,7 +92,7 @@ def test_an_id_of_another_member_is_refused(make_node, addresses, tmp_path, even
         assert taken == 1
 
 
-def test_a_bootstrap_id_does_not_bootstrap_while_others_are_there(make_node, caplog):
+def test_node_id_1_joins_an_existing_cluster_instead_of_bootstrapping(make_node, caplog):
     """A script numbers its nodes; number 1 has lost its directory and runs again."""
     with LocalCluster(1) as cluster:
         listed = [make_node().address, *cluster.addresses]
@@ -111,7 +111,7 @@ def test_a_bootstrap_id_does_not_bootstrap_while_others_are_there(make_node, cap
 
 
 @pytest.mark.parametrize("node_id", [None, 2])
-def test_a_lost_log_is_never_a_voter_again(make_node, node_id):
+def test_member_that_lost_its_log_rejoins_in_place_of_its_old_entry(make_node, node_id):
     """With the old vote and an empty log it could vote rows away, so it is removed first."""
     with LocalCluster(1, **STEADY) as cluster, Client(cluster.addresses, timeout=30) as client:
 
@@ -137,7 +137,7 @@ def test_a_lost_log_is_never_a_voter_again(make_node, node_id):
             assert (member.id == lost) is (node_id is not None)
 
 
-def test_a_join_that_was_cut_short_goes_on(make_node):
+def test_interrupted_join_is_completed_at_the_next_start(make_node):
     """The flag `join` is left although the member is a voter already, so it must run at once."""
     with LocalCluster(1) as cluster:
         member = make_node(node_id=None, cluster=cluster.addresses)
@@ -170,11 +170,11 @@ def test_a_bootstrap_member_may_have_any_id(make_node):
     ("size", "limit"),
     [(2**40, MAX_RESERVED), (1000 * MIB, 100 * MIB), (64 * MIB, MIN_RESERVED)],
 )
-def test_the_default_limit(size, limit):
+def test_default_free_space_limit_depends_on_the_disk_size(size, limit):
     assert default_min_free(size) == limit
 
 
-def test_a_start_must_leave_enough_space(tmp_path):
+def test_start_needs_a_margin_above_the_free_space_limit(tmp_path):
     assert DiskSpace(99, 100).is_low
     assert not DiskSpace(100, 100).is_low
     assert not DiskSpace(24 * MIB, 100).is_enough
@@ -203,7 +203,9 @@ def disk(tmp_path):
 
 
 @pytest.mark.root
-def test_a_member_leaves_a_full_disk_and_returns(disk, tmp_path, eventually):
+def test_member_stops_serving_on_a_full_disk_and_resumes_when_space_is_freed(
+    disk, tmp_path, eventually
+):
     with LocalCluster(3, directory=tmp_path, **STEADY) as cluster:
         short, *rest = cluster.members
         others = cluster.addresses[1:]
@@ -227,7 +229,7 @@ def test_a_member_leaves_a_full_disk_and_returns(disk, tmp_path, eventually):
 
 
 @pytest.mark.root
-def test_a_member_that_cannot_load_its_data_gets_another_chance(disk, make_node, eventually):
+def test_member_retries_until_its_data_can_be_loaded(disk, make_node, eventually):
     node = make_node(data_dir=disk.folders[0])
     node.start()
     node.stop()
@@ -257,7 +259,7 @@ def test_a_start_without_space_waits(make_node, eventually):
 # --- crashes --------------------------------------------------------------------------------------
 
 
-def test_crashes_are_answered_a_few_times_a_minute():
+def test_restarts_after_crashes_are_rate_limited():
     restarts = RestartPolicy(2, window=60.0)
     assert restarts.delay(0.0, after_crash=True) == pytest.approx(0.1)
     assert restarts.delay(10.0, after_crash=True) == pytest.approx(0.4)
@@ -266,7 +268,7 @@ def test_crashes_are_answered_a_few_times_a_minute():
     assert RestartPolicy(0).delay(0.0, after_crash=True) is None
 
 
-def test_a_disk_error_is_answered_without_end():
+def test_restarts_after_disk_errors_back_off_but_never_end():
     restarts = RestartPolicy(0)
     delays = [restarts.delay(10.0 * second, after_crash=False) for second in range(100)]
     assert delays[:3] == pytest.approx([0.1, 0.4, 1.6])
@@ -274,7 +276,7 @@ def test_a_disk_error_is_answered_without_end():
 
 
 @pytest.mark.crashes
-def test_a_crash_is_answered_by_a_new_start(make_node, eventually):
+def test_crashed_member_is_restarted(make_node, eventually):
     member = make_node()
     member.start()
     for _ in range(2):
@@ -287,7 +289,7 @@ def test_a_crash_is_answered_by_a_new_start(make_node, eventually):
     member.stop()
 
 
-def test_too_many_crashes_are_not_answered(make_node, eventually):
+def test_member_stays_down_after_exceeding_its_restart_limit(make_node, eventually):
     member = make_node(restart=1)
     member.start()
     first = member.pid
@@ -300,7 +302,7 @@ def test_too_many_crashes_are_not_answered(make_node, eventually):
 
 
 @pytest.mark.crashes
-def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
+def test_member_resumes_when_its_missing_directory_returns(eventually, caplog):
     """Also with `restart=0`, since that is no crash. It does not begin anew while it is away."""
     with LocalCluster(3, **STEADY) as cluster:
         number = cluster.leader_index()
@@ -325,7 +327,7 @@ def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
         assert len(told) == len(set(told))
 
 
-def test_a_stop_wins_over_a_restart(make_node, eventually, monkeypatch):
+def test_stop_cancels_a_pending_restart(make_node, eventually, monkeypatch):
     for name in ("FIRST_DELAY", "MAX_DELAY"):
         monkeypatch.setattr(f"dqlite_node.control.restarts.{name}", 600.0)
     member = make_node()

@@ -17,29 +17,29 @@ def no_variable(monkeypatch):
 
 
 @pytest.mark.parametrize(("total", "cache"), [(4, 1), (100, 12), (512, 64), (65536, 1024)])
-def test_the_default_cache(total, cache):
+def test_default_cache_size_depends_on_total_memory(total, cache):
     assert divide(total * MIB, None, None).cache == cache * MIB
 
 
-def test_statements_get_what_the_cache_leaves():
+def test_statement_memory_is_what_remains_after_the_cache():
     assert divide(1000 * MIB, 300 * MIB, None) == (300 * MIB, 250 * MIB, 500 * MIB)
     assert divide(10_000 * MIB, 9000 * MIB, 20 * MIB) == (9000 * MIB, 20 * MIB, 1250 * MIB)
 
 
-def test_the_option_goes_before_the_environment(monkeypatch):
+def test_cache_size_option_overrides_the_environment(monkeypatch):
     monkeypatch.setenv(CACHE_VARIABLE, str(2 * MIB))
     assert divide(512 * MIB, None, None).cache == 2 * MIB
     assert divide(512 * MIB, 3 * MIB, None).cache == 3 * MIB
 
 
 @pytest.mark.parametrize("text", ["64M", "0", "-1", "4096"])
-def test_a_wrong_value_in_the_environment(monkeypatch, text):
+def test_invalid_cache_size_in_the_environment_is_refused(monkeypatch, text):
     monkeypatch.setenv(CACHE_VARIABLE, text)
     with pytest.raises(NodeError, match=f"{CACHE_VARIABLE} must be .* not '{text}'"):
         divide(512 * MIB, None, None)
 
 
-def test_a_cache_that_cannot_fit(make_node):
+def test_cache_too_large_for_the_memory_limit_prevents_the_start(make_node):
     node = make_node(cache_size=4000 * MIB, launcher=["prlimit", f"--data={4096 * MIB}"])
     with pytest.raises(NodeStartError, match=r"4,194,304,000 bytes.*4,294,967,296.*--cache-size"):
         node.start()
@@ -69,13 +69,13 @@ def write_group(folder, **files):
         "version 1, a service in a container",
     ],
 )
-def test_the_limit_of_a_control_group(tmp_path, groups, folder, limit):
+def test_cgroup_memory_limit_is_detected(tmp_path, groups, folder, limit):
     write_group(tmp_path / folder, **{"max": "max", "high": "max", limit: "1000"})
     assert list(memory_budget._group_memory(groups, tmp_path)) == [(1000, 150)]
     assert not list(memory_budget._group_memory(groups, tmp_path / "elsewhere"))
 
 
-def test_the_kernels_caches_in_a_control_group_are_free(tmp_path):
+def test_kernel_caches_in_a_cgroup_count_as_free_memory(tmp_path):
     stat = "inactive_file 30\nactive_file 20\nslab_reclaimable 700\n"
     write_group(tmp_path, max="1000", stat=stat)
     write_group(tmp_path / "memory", **{"kmem.usage_in_bytes": "700"})
@@ -92,7 +92,7 @@ def test_the_cache_of_zfs_is_free_down_to_its_minimum(monkeypatch, tmp_path):
     assert list(memory_budget.measure()) == [(102400, 51200)]
 
 
-def test_a_sandbox_that_hides_the_files_of_the_system(monkeypatch, tmp_path):
+def test_memory_is_measured_even_if_proc_is_hidden(monkeypatch, tmp_path):
     total = next(memory_budget.measure())[0]
     monkeypatch.setattr(memory_budget, "Path", lambda name: tmp_path / name.lstrip("/"))
     assert list(memory_budget.measure()) == [(total, total)]

@@ -24,14 +24,14 @@ def match(sent):
 
 
 @pytest.mark.parametrize("sent", [of_app, of_url])
-def test_an_option_counts_as_given_whatever_its_value(sent):
+def test_explicit_option_conflicts_even_with_its_default_value(sent):
     for given in ({"voters": 3}, {"failure_domain": 0}, {"statement_timeout": None}):
         assert match(sent(**given)) is OptionMatch.OBJECTS, given
     for given in ({}, {"restart": 1}, {"tls": None, "bootstrap": None, "secret": None}):
         assert match(sent(**given)) is OptionMatch.TOLERATES, given
 
 
-def test_the_defaults_that_earlier_releases_send_were_not_given():
+def test_defaults_sent_by_earlier_releases_cause_no_conflict():
     for sent in (read_options(of_app()), of_url() | {"tls": None, "extensions": []}):
         assert match(sent) is OptionMatch.TOLERATES
         assert match(sent | {"failure_domain": 2}) is OptionMatch.OBJECTS

@@ -14,7 +14,7 @@ from dqlite_node import NodeCrashed
 pytestmark = pytest.mark.slow
 
 
-def test_clients_take_all_connections(make_node, eventually):
+def test_running_out_of_file_descriptors_is_reported_until_clients_leave(make_node, eventually):
     with make_node(launcher=["prlimit", "--nofile=64"]) as node, ExitStack() as clients:
         node.wait_caught_up()
         with suppress(OperationalError):
@@ -27,7 +27,7 @@ def test_clients_take_all_connections(make_node, eventually):
 
 
 @pytest.mark.crashes
-def test_a_process_that_gets_too_little_from_the_system(make_node, eventually, caplog):
+def test_abort_and_kill_messages_name_resource_limits_as_a_cause(make_node, eventually, caplog):
     """libuv ends it without a word, and the system does so with SIGKILL."""
     with pytest.raises(NodeCrashed, match=r"Aborted.*ulimit -v"):
         make_node(launcher=["sh", "-c", "kill -ABRT $$; #"]).start()

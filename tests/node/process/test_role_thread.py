@@ -40,7 +40,7 @@ def test_roles_are_managed_after_an_unexpected_error(hosts, eventually, monkeypa
     roles.stop()
 
 
-def test_another_cluster_at_a_given_address_does_not_stop_it(hosts, eventually):
+def test_roles_are_managed_although_a_listed_address_has_another_cluster(hosts, eventually):
     """The machine of a removed member may serve a larger cluster by now."""
     site = hosts(5)
     own, other = site.addresses[:2], site.addresses[2:]

@@ -85,7 +85,7 @@ def sockets(data):
 
 
 @pytest.mark.parametrize("end", [Container.stop, Container.crash])
-def test_a_survivor_starts_the_member_again(start, data, end):
+def test_surviving_container_restarts_the_shared_member(start, data, end):
     web = start()
     web.run("CREATE TABLE t AS SELECT 1 AS n")
     assert not sockets(data)
@@ -101,7 +101,7 @@ def test_a_survivor_starts_the_member_again(start, data, end):
     assert not sockets(data)
 
 
-def test_an_orderly_stop_lets_a_neighbours_transactions_finish(start, monkeypatch):
+def test_clean_stop_lets_transactions_of_another_container_finish(start, monkeypatch):
     monkeypatch.setenv("DQLITE_HANDOVER_WAIT_MS", "60000")
     web, count = start(), 0
     web.run("CREATE TABLE t (n)")
@@ -117,7 +117,7 @@ def test_an_orderly_stop_lets_a_neighbours_transactions_finish(start, monkeypatc
     assert worker.run("SELECT count(*) FROM t") == f"[({count},)]"
 
 
-def test_a_survivor_with_another_path_keeps_the_identity(start, data, tmp_path):
+def test_container_with_another_mount_path_keeps_the_members_identity(start, data, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
     data.mkdir()
@@ -131,7 +131,7 @@ def test_a_survivor_with_another_path_keeps_the_identity(start, data, tmp_path):
         assert (app.id, app.address) == before
 
 
-def test_a_container_without_the_archives_volume_is_told_so(start, data, tmp_path):
+def test_container_without_the_archive_volume_gets_a_warning(start, data, tmp_path):
     archive = tmp_path / "archive"
     archive.mkdir()
     with App(data, archive=archive):
@@ -185,7 +185,7 @@ def test_the_permissions_of_the_files_keep_other_users_out(start, data, monkeypa
             connect_to_file(owner, file)
 
 
-def test_the_error_for_a_member_with_an_address_names_what_works(
+def test_sharing_a_networked_member_between_containers_fails_with_working_advice(
     start, data, addresses, monkeypatch
 ):
     monkeypatch.setenv("DQLITE_SECRET", SECRET)

@@ -35,7 +35,9 @@ def trouble_gauge(health):
 
 
 @pytest.mark.release
-def test_two_troubles_from_their_start_to_their_end(make_node, tmp_path, eventually):
+def test_two_simultaneous_problems_are_reported_until_each_is_resolved(
+    make_node, tmp_path, eventually
+):
     """The archive is away, and clients take all connections. The member stays in service."""
     archive = tmp_path / "archive"
     archive.mkdir()
@@ -77,7 +79,7 @@ def test_two_troubles_from_their_start_to_their_end(make_node, tmp_path, eventua
         assert command("status", node.address).returncode == HEALTHY
 
 
-def test_a_member_that_waits_votes_for_whom(machines, eventually):
+def test_waiting_member_reports_which_peers_it_waits_for(machines, eventually):
     here = machines(2)
     node = here.node(0)
     node.start()
@@ -89,7 +91,7 @@ def test_a_member_that_waits_votes_for_whom(machines, eventually):
     )
 
 
-def test_clients_see_no_credentials(tmp_path):
+def test_problem_reports_hide_archive_credentials(tmp_path):
     settings = Settings("h0:1", "h0:1", str(tmp_path), None, 1, ())
     peers = PeerProfiles(settings, MemberList(settings), 1, threading.Event())
     peers.set_trouble("the archive s3://key:secret@bucket/a?sig=secret lacks rows; what now?")

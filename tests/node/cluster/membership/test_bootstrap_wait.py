@@ -69,7 +69,7 @@ def assert_refuses(app):
     wait_until(gives_reason)
 
 
-def test_the_first_commit_survives_the_bootstrap_member(start_nodes, addresses):
+def test_first_commit_survives_the_loss_of_the_bootstrap_member(start_nodes, addresses):
     nodes = start_nodes({}, {}, {})
     with closing(connect(addresses, "shop", connect_timeout=40, autocommit=True)) as db:
         db.execute("CREATE TABLE users AS SELECT 'Ada' AS name")
@@ -78,7 +78,7 @@ def test_the_first_commit_survives_the_bootstrap_member(start_nodes, addresses):
         assert db.execute("SELECT name FROM users").fetchall() == [("Ada",)]
 
 
-def test_list_transfer_and_remove_directly_after_the_start(start_nodes, addresses):
+def test_list_transfer_and_remove_work_directly_after_the_start(start_nodes, addresses):
     nodes = start_nodes(*[{"network_latency_ms": 200}] * 3)
     with Client(addresses, timeout=40) as client:
         assert [each.role for each in client.cluster()] == [Role.VOTER] * 3
@@ -108,7 +108,7 @@ def test_a_ready_application_knows_all_members(hosts, size, voters):
 
 
 @pytest.mark.release
-def test_it_waits_for_a_machine_that_has_failed_and_says_so(lacking_one, eventually):
+def test_new_cluster_waits_for_a_missing_member_and_names_it(lacking_one, eventually):
     founder, second, _ = lacking_one.apps
     assert_refuses(second)
 
@@ -126,7 +126,7 @@ def test_it_waits_for_a_machine_that_has_failed_and_says_so(lacking_one, eventua
     assert lacking_one.roles() == [0, 0, 0]
 
 
-def test_a_restart_does_not_end_the_wait(lacking_one):
+def test_restart_does_not_end_the_wait_for_a_missing_member(lacking_one):
     lacking_one.apps[0].close()
     founder = lacking_one.make(0, [])
     founder.start()
@@ -135,7 +135,7 @@ def test_a_restart_does_not_end_the_wait(lacking_one):
 
 
 @pytest.mark.release
-def test_bootstrap_ends_the_wait_for_good(lacking_one):
+def test_bootstrap_option_permanently_ends_the_wait_for_a_missing_member(lacking_one):
     for options in ({"bootstrap": True}, {}):
         lacking_one.apps[0].close(0)
         (founder,) = lacking_one.start([0], **options)

@@ -100,7 +100,7 @@ def rows_at(*addresses):
         return sorted(title for (title,) in connection.execute("SELECT title FROM book"))
 
 
-def test_the_old_majority_returns_after_a_recovery(old, tmp_path):
+def test_old_majority_is_fenced_when_it_returns_after_a_recovery(old, tmp_path):
     recover(old.directories[2])
     (survivor,) = launch(old, 2)
     write(survivor, "after")
@@ -135,7 +135,7 @@ def test_the_old_majority_returns_after_a_recovery(old, tmp_path):
 
 @pytest.mark.release
 @pytest.mark.programs
-def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
+def test_running_old_cluster_is_fenced_by_a_new_member_of_its_successor(old):
     """It was recovered twice, at an address that the old cluster does not know."""
     spare = [old.addresses[3]]
     shutil.move(old.directories[2], old.directories[3])
@@ -154,7 +154,7 @@ def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
 @pytest.mark.release
 @pytest.mark.programs
 @pytest.mark.parametrize("is_listed", [True, False], ids=["with cluster", "without"])
-def test_one_machine_is_restored_beside_the_running_ones(old, is_listed):
+def test_restored_member_waits_while_the_old_cluster_may_be_running(old, is_listed):
     restore(old, 2, 1)
     running = launch(old, 0, 1)
     write(running[0], "more")
@@ -176,7 +176,7 @@ def test_one_machine_is_restored_beside_the_running_ones(old, is_listed):
 
 
 @pytest.mark.programs
-def test_a_copy_for_staging_stops_nothing(old):
+def test_staging_copy_does_not_fence_the_original_cluster(old):
     """Not even if it was made while the original was down, at an address that this one lists."""
     restore(old, 3, 1)
     write(launch(old, 3, cluster=[])[0], "staging")
@@ -190,7 +190,7 @@ def test_a_copy_for_staging_stops_nothing(old):
 
 @pytest.mark.release
 @pytest.mark.programs
-def test_a_rehearsal_of_a_recovery_stops_nothing(old):
+def test_recovery_rehearsal_does_not_fence_the_original_cluster(old):
     shutil.copytree(old.directories[2], old.directories[3])
     recover(old.directories[3], address=old.addresses[3])
     write(launch(old, 0, 1, cluster=old.addresses)[0], "more")
@@ -204,7 +204,7 @@ def test_a_rehearsal_of_a_recovery_stops_nothing(old):
 
 
 @pytest.mark.programs
-def test_both_sides_of_a_partition_are_recovered(old):
+def test_two_recovered_sides_both_serve_and_clients_report_the_conflict(old):
     """Neither is the successor of the other, so both go on, and clients do not choose."""
     for number in (0, 2):
         recover(old.directories[number])
@@ -219,7 +219,7 @@ def test_both_sides_of_a_partition_are_recovered(old):
 
 
 @pytest.mark.programs
-def test_every_machine_is_restored(old):
+def test_only_one_of_several_restored_members_serves(old):
     """One of them serves; the others say how to join it."""
     for number in (0, 2):
         restore(old, number, 1)
@@ -231,7 +231,7 @@ def test_every_machine_is_restored(old):
 
 
 @pytest.mark.programs
-def test_with_tls(old, certificates):
+def test_old_members_are_fenced_over_tls(old, certificates):
     """The waiting room tells its reason through the gate."""
 
     def start(number):
@@ -246,7 +246,7 @@ def test_with_tls(old, certificates):
     wait_for("replaced", start(1))
 
 
-def test_a_damaged_file_is_named(old):
+def test_damaged_origin_file_is_named_in_the_start_error(old):
     recover(old.directories[2])
     assert read_origin(old.directories[2], None).is_pending
     (old.directories[2] / ORIGIN_FILE).write_text("{")

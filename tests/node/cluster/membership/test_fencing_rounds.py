@@ -39,20 +39,20 @@ def waits(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("answer", [REFUSED, DECIDED], ids=["refused", "decided"])
-def test_one_round_is_not_enough(waits, answer):
+def test_takeover_needs_more_than_one_round_of_polling(waits, answer):
     assert waits(0, answer)
     assert waits(TAKEOVER_DELAY / 2, answer)
     assert not waits(TAKEOVER_DELAY / 2, answer)
 
 
-def test_a_round_does_not_count_if_the_other_has_objected_since(waits):
+def test_objection_restarts_the_takeover_delay(waits):
     assert waits(0, REFUSED)
     assert waits(POLL_TIMEOUT, UNDECIDED)
     assert waits(POLL_TIMEOUT, REFUSED)
     assert not waits(TAKEOVER_DELAY, REFUSED)
 
 
-def test_a_silent_member_is_asked_for_longer(waits):
+def test_silent_member_delays_the_takeover_until_the_poll_timeout(waits):
     assert waits(0, SILENT)
     assert waits(TAKEOVER_DELAY, SILENT)
     assert not waits(POLL_TIMEOUT - TAKEOVER_DELAY, SILENT)

@@ -38,7 +38,7 @@ def assert_waits(*apps, saying):
             app.ready(0.3)
 
 
-def test_machines_that_list_themselves_first(hosts, eventually):
+def test_members_that_each_list_themselves_first_form_one_cluster(hosts, eventually):
     """The first is set up and stopped again, and the second is set up meanwhile."""
     three = hosts(3)
     lists = [three.addresses[n:] + three.addresses[:n] for n in range(3)]
@@ -55,7 +55,7 @@ def test_machines_that_list_themselves_first(hosts, eventually):
     eventually(lambda: three.roles() == [0, 0, 0])
 
 
-def test_lists_that_differ(hosts):
+def test_members_with_different_lists_wait_and_report_why(hosts):
     three = hosts(3)
     apps = [three.make(0), three.make(1, three.addresses[1:]), three.make(2)]
     for app in apps:
@@ -63,7 +63,7 @@ def test_lists_that_differ(hosts):
     assert_waits(*apps, saying="another list of members")
 
 
-def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, eventually):
+def test_wiped_member_waits_while_dns_fails_and_then_rejoins(hosts, tmp_path, eventually):
     """The other two run all the time."""
     three = hosts(3)
     three.addresses[1:] = [each.replace("127.0.0.1", "localhost") for each in three.addresses[1:]]
@@ -84,7 +84,9 @@ def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, eventually):
 
 
 @pytest.mark.release
-def test_a_second_cluster_that_is_forced_at_a_voters_address(hosts, managers, eventually):
+def test_second_cluster_at_a_voters_address_stays_separate_and_is_reported(
+    hosts, managers, eventually
+):
     """Both go on with their rows, and the health check of one names the other."""
     three = hosts(3)
     three.start()
@@ -104,7 +106,7 @@ def test_a_second_cluster_that_is_forced_at_a_voters_address(hosts, managers, ev
     assert read(three.apps[2]) == ["more", "ours"]
 
 
-def test_a_member_that_bootstraps_without_waiting(hosts):
+def test_member_waits_for_a_peer_that_has_the_bootstrap_option(hosts):
     """The others leave it to that member, which has not founded the cluster yet."""
     two = hosts(2)
     first, second = sorted(two.addresses)
@@ -119,7 +121,7 @@ def test_a_member_that_bootstraps_without_waiting(hosts):
     room.close()
 
 
-def test_addresses_of_two_clusters(hosts):
+def test_member_given_addresses_of_two_clusters_joins_neither(hosts):
     three = hosts(3)
     for number in (0, 1):
         three.make(number, cluster=[]).start()
@@ -133,7 +135,7 @@ def test_addresses_of_two_clusters(hosts):
     assert three.roles(1) == [None, 0, None]
 
 
-def test_host_names_in_capitals(hosts, eventually):
+def test_host_names_are_case_insensitive(hosts, eventually):
     """Some lists and addresses are typed in another case."""
     three = hosts(3)
     three.addresses[:] = [each.replace("127.0.0.1", "localhost") for each in three.addresses]
@@ -146,7 +148,7 @@ def test_host_names_in_capitals(hosts, eventually):
     eventually(lambda: {each.address for each in three.apps[0].members} == set(three.addresses))
 
 
-def test_an_address_that_is_not_in_the_list_is_named(hosts):
+def test_join_error_says_that_the_own_address_is_not_in_the_list(hosts):
     two = hosts(2)
     named = [each.replace("127.0.0.1", "localhost") for each in two.addresses]
     app = two.make(0, named)

@@ -62,13 +62,13 @@ def start_waiting(app, saying):
         ("open", "secret"),
     ],
 )
-def test_a_restored_member_waits(hosts, access, theirs, own):
+def test_restored_member_waits_if_a_peer_refuses_its_login(hosts, access, theirs, own):
     restore_beside(two := hosts(2), access[theirs])
     start_waiting(two.make(1, **access[own]), f"{two.addresses[0]} is running, but cannot be asked")
     assert read_origin(two.directories[1], None).is_pending
 
 
-def test_the_remedy_for_an_address_of_an_unrelated_cluster(hosts, access):
+def test_suggested_recover_command_ends_the_wait_for_an_unrelated_cluster(hosts, access):
     restore_beside(two := hosts(2), access["secret"])
     trouble = start_waiting(two.make(1, **access["other secret"]), "recover --gone")
     two.apps[1].close(0)
@@ -77,14 +77,14 @@ def test_the_remedy_for_an_address_of_an_unrelated_cluster(hosts, access):
     assert read(two.start([1], cluster=[], **access["other secret"])[0]) == ["early"]
 
 
-def test_the_remedy_names_all_addresses_that_refuse(hosts, access):
+def test_suggested_command_lists_all_peers_that_refuse_the_login(hosts, access):
     restore_beside(three := hosts(3), access["secret"])
     three.start([2], cluster=[], **access["secret"])
     first, _, last = three.addresses
     start_waiting(three.make(1, **access["other secret"]), f"--gone {first},{last} ")
 
 
-def test_looking_into_a_restored_directory_decides_nothing(hosts, access):
+def test_querying_a_restored_directory_does_not_fence_the_running_cluster(hosts, access):
     restore_beside(two := hosts(2), access["secret"])
     for _ in range(2):  # before it has seen the other cluster, and after
         assert sql_in(two.directories[1], "SELECT * FROM book", database="library") == [("early",)]
@@ -93,7 +93,7 @@ def test_looking_into_a_restored_directory_decides_nothing(hosts, access):
     assert two.apps[0].node.status == "serving"
 
 
-def test_a_recovered_private_member_does_not_wait_for_its_own_commits(hosts, tmp_path):
+def test_recovered_private_member_starts_with_an_address_after_archived_writes(hosts, tmp_path):
     (archive := tmp_path / "archive").mkdir()
     one = hosts(1, archive=archive)
 
@@ -114,7 +114,7 @@ def test_a_recovered_private_member_does_not_wait_for_its_own_commits(hosts, tmp
 
 
 @pytest.mark.parametrize("own", ["other secret", "open"])
-def test_no_second_cluster_is_bootstrapped(hosts, access, own):
+def test_member_does_not_bootstrap_if_a_peer_refuses_its_login(hosts, access, own):
     two = hosts(2)
     two.start([0], cluster=[], **access["secret"])
     start_waiting(two.make(1, bootstrap=True, **access[own]), "is running, but cannot be asked")
@@ -134,7 +134,9 @@ def one_refuses(hosts, access):
     return order
 
 
-def test_a_joining_member_does_not_replace_one_that_refuses(one_refuses, hosts, access, tmp_path):
+def test_joining_member_does_not_replace_a_peer_that_refuses_its_login(
+    one_refuses, hosts, access, tmp_path
+):
     leader, refusing, _ = one_refuses
     options = {"bind_address": hosts(1).addresses[0], **access["secret"]}
     with closing(App(tmp_path / "twin", refusing.address, [leader.address], **options)) as twin:
@@ -143,7 +145,7 @@ def test_a_joining_member_does_not_replace_one_that_refuses(one_refuses, hosts, 
         assert refusing.node.id in [each.id for each in client.cluster()]
 
 
-def test_a_handover_passes_over_a_voter_that_refuses(one_refuses, caplog):
+def test_handover_skips_a_voter_that_refuses_the_login(one_refuses, caplog):
     caplog.set_level(logging.INFO, "dqlite_node")
     leader, _, other = one_refuses
     leader.close(60)
@@ -151,7 +153,7 @@ def test_a_handover_passes_over_a_voter_that_refuses(one_refuses, caplog):
 
 
 @pytest.mark.release
-def test_a_damaged_member_names_one_that_refuses_and_is_repaired_later(hosts, access):
+def test_damaged_member_reports_a_refused_login_and_is_repaired_later(hosts, access):
     two = hosts(2, kept_log=1 << 20, **access["secret"])
     two.start()
 
@@ -173,7 +175,7 @@ def test_a_damaged_member_names_one_that_refuses_and_is_repaired_later(hosts, ac
 
 
 @pytest.mark.release
-def test_a_dump_without_a_leader_names_a_member_that_refuses(hosts, access, caplog):
+def test_dump_without_a_leader_logs_which_member_refused_the_login(hosts, access, caplog):
     three = hosts(3, adjust_interval=60, **access["secret"])
     three.start()
     with closing(three.apps[0].connect("app", autocommit=True)) as connection:

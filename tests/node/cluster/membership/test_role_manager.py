@@ -83,7 +83,7 @@ def test_a_killed_leader_keeps_its_vote_for_a_while(clock, was_silent_before):
     assert (cluster.roles["2"], cluster.roles["4"]) == (Role.SPARE, Role.VOTER)
 
 
-def test_a_member_that_returns_keeps_its_vote(clock):
+def test_intermittently_silent_member_keeps_its_vote(clock):
     """Also if it is silent at each second check."""
     cluster = PlayedCluster()
     cluster.leader = OWN
@@ -95,7 +95,7 @@ def test_a_member_that_returns_keeps_its_vote(clock):
     assert cluster.roles["3"] == Role.VOTER
 
 
-def test_a_member_that_only_answers_loses_its_vote(clock):
+def test_reachable_member_that_stays_behind_loses_its_vote(clock):
     """But not while it catches up after a restart."""
     cluster = PlayedCluster()
     cluster.leader, cluster.behind = OWN, {"3"}
@@ -135,7 +135,7 @@ def test_a_leader_does_not_wait_for_a_comparison_with_a_member_of_another_progra
     assert cluster.roles["2"] == Role.STANDBY
 
 
-def test_an_unverified_leader_still_gives_votes(clock):
+def test_unverified_leader_still_promotes_voters(clock):
     cluster = two_voters(OWN, is_undecided=True)
     cluster.roles["3"] = Role.SPARE
     RoleManager(1, OWN, [], Targets(), GRACE).tick(cluster)

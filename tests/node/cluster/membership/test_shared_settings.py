@@ -34,7 +34,9 @@ def gauges(health):
     return {(each.name, *each.labels.values()): each.value for each in samples}
 
 
-def test_a_machine_from_an_older_template(hosts, tmp_path, eventually, caplog):
+def test_differing_settings_are_reported_in_health_doctor_metrics_and_log(
+    hosts, tmp_path, eventually, caplog
+):
     """It lacks the archive and the functions, wants other voters, and becomes the leader."""
     caplog.set_level(logging.WARNING, "dqlite_node")
     three = hosts(3)
@@ -83,7 +85,7 @@ def test_a_machine_from_an_older_template(hosts, tmp_path, eventually, caplog):
     assert not replace(health, members=older).differing_settings
 
 
-def test_members_that_agree(cluster, single):
+def test_equal_settings_give_no_warning(cluster, single):
     for each in (cluster, single):
         with Client(each.addresses) as client:
             health = client.health(10)
@@ -91,7 +93,7 @@ def test_members_that_agree(cluster, single):
         assert not any("setting" in line or "wanted" in line for line in health.warnings)
 
 
-def test_members_whose_sqlite_differs(cluster, monkeypatch):
+def test_differing_sqlite_versions_are_reported(cluster, monkeypatch):
     """One member has another version; one is of a release whose profile does not have it."""
     other, earlier, usual = cluster.addresses
     ask = membership.profile
@@ -116,7 +118,7 @@ def test_members_whose_sqlite_differs(cluster, monkeypatch):
         assert f"{own} on {', '.join(sorted([earlier, usual]))}" in shown
 
 
-def test_no_secret_is_shown(tmp_path):
+def test_shared_settings_contain_no_secret(tmp_path):
     shown = {}
     for name, key in (("a", KEY), ("b", KEY.upper() + "\n"), ("c", "7" * 64)):
         (tmp_path / name).write_text(key)
@@ -129,7 +131,7 @@ def test_no_secret_is_shown(tmp_path):
     assert KEY[:8] not in json.dumps(shown)
 
 
-def test_a_number_is_the_same_however_it_is_written():
+def test_int_and_float_of_the_same_value_are_the_same_setting():
     some, others = (settings(statement_timeout=each) for each in (30, 30.0))
     assert shared_settings(some) == shared_settings(others)
 
@@ -137,12 +139,12 @@ def test_a_number_is_the_same_however_it_is_written():
 @pytest.mark.parametrize(
     ("machines", "voters", "wanted"), [(1, 3, 0), (2, 3, 2), (3, 3, 3), (5, 3, 3), (3, 5, 5)]
 )
-def test_wanted_voters(machines, voters, wanted):
+def test_wanted_voters_follow_from_the_option_and_the_cluster_size(machines, voters, wanted):
     assert wanted_voters(settings(machines, roles=RoleOptions(voters))) == wanted
 
 
 @pytest.mark.parametrize("name", ["peer_timeout", "statement_memory"])
-def test_limits_that_the_leader_applies_to_all_clients(name):
+def test_differing_peer_timeout_or_statement_memory_is_detected(name):
     value = {"peer_timeout": 60, "statement_memory": 2**30}[name]
     both = {"h0:1": settings(), "h1:1": settings(**{name: value})}
     assert list(differences({at: shared_settings(each) for at, each in both.items()})) == [name]

@@ -78,7 +78,9 @@ def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first)
 
 
 @pytest.mark.slow
-def test_a_weight_that_is_changed_at_run_time_counts(three, eventually, caplog):
+def test_weight_changed_at_run_time_decides_whether_the_tiebreaker_hands_over(
+    three, eventually, caplog
+):
     third = three.apps[2]
     with third.client() as client:
         eventually(lambda: client.describe(third.address).weight == 1000, 60)
@@ -185,7 +187,7 @@ def played(monkeypatch):
     return played
 
 
-def test_after_a_failure_it_waits_and_then_tries_the_other_voter(played):
+def test_failed_handover_is_retried_later_with_the_other_voter(played):
     played.failing = {1}
     assert played.tick() == [1]
     played.now = INTERVAL - 0.1
@@ -194,7 +196,7 @@ def test_after_a_failure_it_waits_and_then_tries_the_other_voter(played):
     assert played.tick() == [2]
 
 
-def test_it_leads_until_a_voter_has_caught_up(played):
+def test_tiebreaker_leads_until_a_voter_has_caught_up(played):
     played.weights["1"] = None
     played.entries["2"] = 49
     assert played.tick() == []
@@ -203,7 +205,7 @@ def test_it_leads_until_a_voter_has_caught_up(played):
 
 
 @pytest.mark.parametrize("state", ["is_suspect", "is_withheld", "is_replacing", "refuses_clients"])
-def test_a_voter_whose_copy_is_in_doubt_is_passed_over(played, state):
+def test_handover_skips_a_voter_with_an_unverified_replica(played, state):
     played.profiles["1"] = Profile(**{state: True})
     assert played.tick() == [2]
 
@@ -214,7 +216,9 @@ def test_a_voter_of_another_program_can_take_over(played):
 
 
 @pytest.mark.parametrize(("first", "warnings"), [(None, 0), (2000, 1)])
-def test_a_voter_of_the_same_weight_gets_no_offer(played, caplog, first, warnings):
+def test_tiebreaker_does_not_hand_over_to_a_voter_of_the_same_weight(
+    played, caplog, first, warnings
+):
     played.weights |= {"1": first, "2": 1000}
     assert played.tick() + played.tick() == []
     assert caplog.text.count("tiebreaker 3 stays the leader") == warnings

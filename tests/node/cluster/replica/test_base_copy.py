@@ -70,7 +70,7 @@ def begins_after(directory, entry):
     return bool(segments) and segments[0].first > entry + 1
 
 
-def test_a_member_that_was_away_until_the_log_was_compacted(three, eventually):
+def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, eventually):
     """It comes back while others write, and keeps its id."""
     write_much(three.addresses[:3])
     wait_until_level(three.addresses[:3])
@@ -98,7 +98,7 @@ def test_a_member_that_was_away_until_the_log_was_compacted(three, eventually):
 
 
 @pytest.mark.release
-def test_a_new_member_copies_no_log_that_is_in_the_files(three, eventually):
+def test_new_member_does_not_copy_checkpointed_log_segments(three, eventually):
     """They have all closed segments once nobody writes."""
 
     def missing(directory):
@@ -116,7 +116,7 @@ def test_a_new_member_copies_no_log_that_is_in_the_files(three, eventually):
 
 
 @pytest.mark.release
-def test_a_new_member_while_the_first_source_dies(three, eventually):
+def test_new_member_joins_although_a_follower_dies_meanwhile(three, eventually):
     write_much(three.addresses[:3], least=50)
     eventually(lambda: all(Base(each).checkpoint.index for each in three.directories[:3]))
     follower = next(app for app in three.apps[:3] if app is not three.apps[three.leader()])
@@ -131,7 +131,9 @@ def test_a_new_member_while_the_first_source_dies(three, eventually):
 
 
 @pytest.mark.release
-def test_a_spare_becomes_a_voter(make_node, certificates, eventually, tmp_path):
+def test_spare_promoted_after_log_compaction_gets_all_data(
+    make_node, certificates, eventually, tmp_path
+):
     """It gets no log before, and more was written than others keep; all of it by way of TLS."""
     options = {"tls": certificates.member(), "kept_log": KEPT}
     with LocalCluster(1, **options) as cluster:
@@ -153,7 +155,7 @@ def test_a_spare_becomes_a_voter(make_node, certificates, eventually, tmp_path):
         assert first == second
 
 
-def test_a_copy_that_does_not_fit_is_refused(make_node, tmp_path):
+def test_copy_is_refused_without_enough_disk_space(make_node, tmp_path):
     """Before it begins, with both sizes."""
     settings = Settings("127.0.0.1:1", "", str(tmp_path), None, 1)
     with make_node() as member, Client(member.address) as client:
@@ -196,7 +198,7 @@ def content(directory):
     return {path.name: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_a_member_that_has_more_keeps_its_data(pair):
+def test_copy_is_not_installed_over_newer_data(pair):
     """Others may count on its entries."""
     old, copy = pair
     before = content(old)
@@ -204,7 +206,7 @@ def test_a_member_that_has_more_keeps_its_data(pair):
     assert content(old) == before
 
 
-def test_a_copy_is_on_disk_before_the_old_data_goes(pair, monkeypatch):
+def test_copy_is_fsynced_before_the_old_data_is_removed(pair, monkeypatch):
     old, copy = pair
     with (
         syncs(monkeypatch) as synced,
@@ -214,7 +216,7 @@ def test_a_copy_is_on_disk_before_the_old_data_goes(pair, monkeypatch):
     assert not synced.lacking(old, old / "next", *(old / "next").rglob("*"))
 
 
-def test_an_exchange_that_is_killed_is_finished_later(pair, monkeypatch, tmp_path):
+def test_install_killed_at_any_point_leaves_the_old_or_the_new_data(pair, monkeypatch, tmp_path):
     """Between any two calls: the directory is the old one, or becomes the new one."""
     old, copy = pair
     shutil.copytree(old, tmp_path / "expected")
@@ -278,7 +280,7 @@ os.statvfs = statvfs
 """
 
 
-def test_a_member_does_not_run_with_half_an_exchange(
+def test_member_finishes_an_interrupted_install_before_it_serves(
     stopped, interrupted, make_node, tmp_path, eventually
 ):
     """Its process lives on after the error; here it has waited for room on the disk."""
@@ -298,7 +300,7 @@ def test_a_member_does_not_run_with_half_an_exchange(
         eventually(lambda: read_copy_status(interrupted) == CopyStatus())
 
 
-def test_a_recovery_finishes_an_exchange(stopped, interrupted, make_node):
+def test_recovery_finishes_an_interrupted_install(stopped, interrupted, make_node):
     with Recovery([interrupted], print) as recovery:
         recovery.carry_out(recovery.prepare())
     with make_node(stopped[0], interrupted, None) as member:
@@ -306,7 +308,7 @@ def test_a_recovery_finishes_an_exchange(stopped, interrupted, make_node):
         assert member.query("SELECT count(*) AS n FROM t") == [{"n": ROWS}]
 
 
-def test_a_copied_member_has_not_voted_in_a_later_term(pair):
+def test_installing_a_copy_from_a_later_term_raises_the_term_and_clears_the_vote(pair):
     old, copy = pair
     mark = Base(copy).checkpoint
     later = CheckpointRecord(

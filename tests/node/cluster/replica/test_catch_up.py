@@ -41,7 +41,7 @@ def wait_for_token(directory, copy):
     wait_until(lambda: len(found := tokens(directory)) == 1 and found[0] not in tokens(copy), 60)
 
 
-def test_a_member_that_came_back_has_the_rows(database):
+def test_restarted_member_has_all_rows_after_wait_caught_up(database):
     with LocalCluster(3) as cluster:
         back = cluster.members[(cluster.leader_index() + 1) % 3]
         with closing(connect(cluster.addresses, database, autocommit=True)) as connection:
@@ -56,7 +56,7 @@ def test_a_member_that_came_back_has_the_rows(database):
             assert rows == [{"present": ROWS}]
 
 
-def test_no_catching_up_without_a_leader(eventually):
+def test_wait_caught_up_raises_without_a_leader(eventually):
     with LocalCluster(3) as cluster, Client(cluster.addresses[0]) as client:
         for member in cluster.members[1:]:
             cluster.kill(member.id - 1)
@@ -99,7 +99,7 @@ def test_an_older_copy_of_the_directory_joins_as_a_new_member(hosts, eventually)
     assert read(three.apps[(leader + 1) % 3]) == ["new", "old"]  # the new member votes
 
 
-def test_an_older_copy_does_not_vote_acknowledged_rows_away(hosts, eventually):
+def test_rolled_back_member_cannot_cause_the_loss_of_acknowledged_rows(hosts, eventually):
     """A member with the rows is still down, and the other one that is up lacks them, too."""
     three = hosts(3)
     three.start()
@@ -127,7 +127,7 @@ def test_an_older_copy_does_not_vote_acknowledged_rows_away(hosts, eventually):
 
 
 @pytest.mark.release
-def test_older_copies_of_all_members(hosts):
+def test_cluster_starts_when_all_members_are_rolled_back(hosts):
     """They were made one after the other, so each knows that the one before is older."""
     three = hosts(3)
     three.start()
@@ -148,7 +148,7 @@ def test_older_copies_of_all_members(hosts):
     assert read(three.apps[0]) == ["old"]
 
 
-def test_a_kill_while_old_data_is_put_aside(make_node, monkeypatch):
+def test_member_starts_after_a_kill_while_quarantining_old_data(make_node, monkeypatch):
     """Between two files, of which the rest looked like a damaged log at each later start."""
     with LocalCluster(1) as cluster:
         member = make_node(node_id=None, cluster=cluster.addresses, join_role=Role.STANDBY)
@@ -162,7 +162,7 @@ def test_a_kill_while_old_data_is_put_aside(make_node, monkeypatch):
         member.wait_ready()
 
 
-def test_a_member_is_behind_until_it_has_read_its_token(hosts, eventually):
+def test_restarted_member_counts_as_behind_until_there_is_a_leader(hosts, eventually):
     """It cannot while there is no leader."""
     three = hosts(3)
     three.start()

@@ -90,7 +90,7 @@ def test_a_member_joins_while_large_transactions_follow_each_other(make_node, co
 
 
 @pytest.mark.parametrize("size", [100_000, 3_000_000], ids=["whole log", "log was cut"])
-def test_a_member_that_knows_no_address_is_added(make_node, size):
+def test_member_without_peer_addresses_gets_all_data_when_added(make_node, size):
     with (
         LocalCluster(1, kept_log=KEPT) as cluster,
         closing(connect(cluster.addresses, "app", autocommit=True)) as connection,
@@ -104,7 +104,7 @@ def test_a_member_that_knows_no_address_is_added(make_node, size):
         assert replicas_agree([*cluster.addresses, member.address], "app")
 
 
-def test_all_that_was_copied_is_on_disk(copy, source, monkeypatch):
+def test_all_copied_files_are_fsynced(copy, source, monkeypatch):
     synced, fsync = set(), os.fsync
     monkeypatch.setattr(os, "fsync", lambda file: (synced.add(os.fstat(file).st_ino), fsync(file)))
     assert fetch(copy, source)
@@ -122,14 +122,16 @@ def test_a_damaged_page_is_not_copied(copy, source):
         fetch(copy, source)
 
 
-def test_a_file_that_cannot_be_read_is_not_taken_for_a_short_one(copy, source, interposer):
+def test_read_error_fails_the_copy_instead_of_truncating_the_file(copy, source, interposer):
     path = source.data_dir / "base" / "0"
     with interposer("bad sectors", path), pytest.raises(OperationalError, match=f"read {path}"):
         fetch(copy, source)
 
 
 @pytest.mark.parametrize("databases", [1, 5000], ids=["short", "longer than a part"])
-def test_the_checkpoint_record_is_replaced_between_two_requests(make_node, monkeypatch, databases):
+def test_checkpoint_record_is_read_whole_while_it_is_being_replaced(
+    make_node, monkeypatch, databases
+):
     names = tuple(f"{number:0200}" for number in range(databases))
     marks = [
         CheckpointRecord(9, 1, 9, databases=names).to_json(),
@@ -204,14 +206,14 @@ def entries(content):
     return [bytes(entry.content) for entry in log.read_entries(content, 1)]
 
 
-def test_entries_are_taken_back_between_two_rounds(copy, segment, monkeypatch):
+def test_copy_follows_a_log_truncation_between_two_rounds(copy, segment, monkeypatch):
     monkeypatch.setattr(base_copy, "MIN_ROUND", 0)
     after = {name(1, 2): segment(1, 2), name(3, 4): segment(7, 8)}
     source = Scripted({name(1, 3): segment(1, 2, 3)}, 2, {name(1, 3): (after, 4)})
     assert copied(copy, source) == (list(after), entries(segment(1, 2, 7, 8)))
 
 
-def test_an_open_segment_becomes_full_after_it_was_read(copy, segment):
+def test_copy_has_no_gap_if_an_open_segment_fills_after_it_was_read(copy, segment):
     """libdqlite goes on in the next one, and closes the full one later."""
     before = {"open-1": segment(1, 2), "open-2": b""}
     after = {"open-1": segment(1, 2, 3), "open-2": segment(4)}
@@ -221,7 +223,7 @@ def test_an_open_segment_becomes_full_after_it_was_read(copy, segment):
 
 
 @pytest.mark.parametrize("closed", [1, 2])
-def test_open_segments_are_closed_while_they_are_read(copy, segment, closed):
+def test_copy_is_complete_if_open_segments_are_closed_meanwhile(copy, segment, closed):
     before = {name(1, 1): segment(1), "open-4": segment(2, 3), "open-5": segment(4), "open-6": b""}
     after = {name(1, 1): segment(1), name(2, 3): segment(2, 3), "open-6": segment(6)}
     after[name(4, 5) if closed == 2 else "open-5"] = segment(4, 5)
@@ -229,7 +231,7 @@ def test_open_segments_are_closed_while_they_are_read(copy, segment, closed):
     assert found == entries(segment(1, 2, 3, 4, 5, 6))
 
 
-def test_a_list_misses_the_segment_that_is_being_closed(copy, segment):
+def test_copy_is_complete_if_a_listing_misses_a_closing_segment(copy, segment):
     before = {name(1, 1): segment(1), "open-5": segment(4)}
     after = {**before, name(2, 3): segment(2, 3)}
     _, found = copied(copy, Scripted(before, 4, {"open-5": (after, 4)}))

@@ -13,7 +13,7 @@ from dqlite_node.settings import Settings
 OWN, OTHER = "127.0.0.1:9001", "127.0.0.1:9002"
 
 
-def test_it_keeps_its_data_and_says_why_if_the_copy_fails(tmp_path):
+def test_failed_resync_keeps_the_data_and_reports_why(tmp_path):
     def fail(why):
         attempts.append(why)
         raise ClusterError("the disk is too small")
@@ -29,7 +29,7 @@ def test_it_keeps_its_data_and_says_why_if_the_copy_fails(tmp_path):
     assert resync.trouble == ""
 
 
-def test_a_restart_while_it_copies_for_damage_goes_on_with_that(tmp_path, monkeypatch):
+def test_resync_after_damage_resumes_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr("dqlite_node.cluster.replica.resync.DAMAGE_TIMEOUT", 0)
     write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
     settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []

@@ -21,20 +21,20 @@ from dqlite_node.data.verification_result import CopyStatus, read_copy_status, w
 EARLIER = CopyStatus("the copies differ")
 
 
-def test_a_member_copies_only_those_that_are_right_in_all_databases():
+def test_resync_sources_must_match_the_majority_in_all_databases():
     found = Verification(1, tuple("abcs"), differing={"a": ("x",), "b": ("y",), "s": ("x",)})
     assert conclude(found, "a", {*"abc"}, CopyStatus()).replacement.sources == ("c",)
     assert conclude(found, "c", {*"abc"}, EARLIER) == CopyStatus()
 
 
-def test_nothing_is_replaced_if_each_member_differs_somewhere():
+def test_no_replica_is_replaced_if_each_differs_in_some_database():
     found = Verification(1, tuple("abc"), differing={"a": ("x",), "b": ("y",), "c": ("z",)})
     finding = conclude(found, "a", {*"abc"}, CopyStatus())
     assert (finding.is_withheld, finding.replacement) == (False, None)
     assert "nothing is replaced" in finding.trouble
 
 
-def test_nothing_is_replaced_while_another_database_is_undecided():
+def test_no_replica_is_replaced_while_another_database_has_no_majority():
     groups = {"y": (("a",), ("b",), ("c",))}
     found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
     assert conclude(found, "a", {*"abc"}, CopyStatus())[1:3] == (True, None)
@@ -62,7 +62,7 @@ def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
     assert conclude(found, "a", {*"abc"}, CopyStatus(abstains=True)).abstains is abstains
 
 
-def test_a_copy_status_is_stored_without_its_replacement(tmp_path):
+def test_stored_copy_status_omits_the_resync_request(tmp_path):
     write_copy_status(tmp_path, CopyStatus("it differs", True, ResyncRequest("it differs", ("b",))))
     assert read_copy_status(tmp_path) == CopyStatus("it differs", True)
     (tmp_path / "base/finding").write_text("{")
@@ -118,12 +118,12 @@ def test_a_new_copy_is_confirmed_only_if_its_source_has_just_won_a_vote():
     assert status_of_copy(Profile(abstains=True), is_verified=True).state is CopyState.UNCONFIRMED
 
 
-def test_in_a_dispute_only_the_leader_is_a_source():
+def test_only_the_leader_may_be_copied_during_a_dispute():
     assert [is_source(Profile("a", is_undecided=True), each) for each in "ab"] == [True, False]
     assert not is_source(Profile("a", is_withheld=True), "a")
 
 
-def test_a_started_member_waits_only_for_a_voter_that_can_decide():
+def test_startup_comparison_waits_only_for_voters_that_could_decide_it():
     assert ends_wait(compared(a="x", b="x"), "a", {*"abc"})
     assert not ends_wait(compared(a="y", b="x"), "a", {*"abc"})
     assert not ends_wait(compared(b="x", c="x"), "a", {*"abc"})
@@ -139,7 +139,7 @@ def test_a_started_member_is_suspect_only_if_it_is_alone_and_another_voter_may_l
     assert not is_suspect(compared(a="y", b="x", s="y"), "a", {*"abc"}, lambda _: Profile())
 
 
-def test_only_confirmed_copies_give_a_new_one_a_vote_while_a_standby_is_away():
+def test_new_replica_regains_its_vote_only_by_matching_confirmed_voters():
     found = Verification(1, tuple("abc"), {"s": "it is down"})
     assert regains_vote(found, "a", {*"abc"}, lambda _: Profile())
     assert not regains_vote(found, "a", {*"abc"}, lambda at: Profile(abstains=at == "b"))

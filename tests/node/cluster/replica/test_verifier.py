@@ -77,7 +77,7 @@ def three(caplog, request):
         yield cluster, client
 
 
-def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_path):
+def test_diverged_leader_resyncs_without_losing_concurrent_writes(three, caplog, tmp_path):
     """Its file is changed while it runs, after it has kept the checksum of that part."""
     cluster, client = three
     member = cluster.members[cluster.leader_index()]
@@ -108,7 +108,7 @@ def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_pat
 
 
 @pytest.mark.release
-def test_two_that_differ_copy_the_third(three, caplog):
+def test_two_diverged_members_resync_from_the_third(three, caplog):
     cluster, client = three
     *forged, right = cluster.members
     right.pause()  # or it might find a dispute while one is down, and its copy would prove nothing
@@ -123,7 +123,7 @@ def test_two_that_differ_copy_the_third(three, caplog):
     assert caplog.text.count("has copied all databases") == 2
 
 
-def test_nothing_is_replaced_until_a_majority_agrees(three):
+def test_no_replica_is_replaced_until_a_majority_agrees(three):
     cluster, client = three
     forged, right, away = cluster.members
     away.kill()
@@ -150,7 +150,7 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
 
 @pytest.mark.release
 @pytest.mark.parametrize("three", [300], indirect=True)  # the leader has to stay
-def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothing(three):
+def test_voter_resynced_during_a_dispute_copies_the_leader_and_abstains(three):
     cluster, client = three
     at = cluster.leader_index()
     leader, forged, away = (cluster.members[(at + each) % 3] for each in range(3))
@@ -174,7 +174,7 @@ def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothin
     assert [given_payment(each) for each in cluster.addresses] == [RIGHT] * 3
 
 
-def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
+def test_member_marked_for_resync_never_serves_its_old_data(three):
     """It was killed before it had the copy, and needs no leader to get that."""
     cluster, _ = three
     forged, source, away = cluster.members
@@ -225,7 +225,7 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
 
 
 @pytest.mark.release
-def test_the_leaders_copy_is_kept_as_the_message_says_when_only_two_voters_run(tmp_path):
+def test_suggested_removal_resolves_a_two_voter_dispute_for_the_leader(tmp_path):
     with ExitStack() as stack:
         hosts = Hosts(3, tmp_path, stack, **OPTIONS)
         apps = hosts.start()
@@ -375,7 +375,7 @@ def test_a_damaged_checksum_is_repaired_and_is_no_difference(pair, caplog):
     assert "differ" not in caplog.text.replace(str(voter.data_dir), "")
 
 
-def test_a_withheld_copy_serves_a_page_that_fits(pair):
+def test_withheld_replica_still_supplies_a_valid_page_for_a_repair(pair):
     voter, standby, _ = pair
     voter.kill()
     standby.kill()
@@ -387,7 +387,7 @@ def test_a_withheld_copy_serves_a_page_that_fits(pair):
     wait_until(lambda: read_copy_status(standby.data_dir) == CopyStatus(), 60)
 
 
-def test_verify_has_damage_repaired_or_fails(pair):
+def test_verify_repairs_damaged_pages_or_fails(pair):
     voter, standby, client = pair
     is_repaired = flip_bit(voter, "")
     assert client.verify().is_verified
@@ -412,7 +412,7 @@ verifier.PeerClient.compare = compare
 
 
 @pytest.mark.release
-def test_a_leader_whose_first_comparisons_time_out_keeps_its_copy_back(tmp_path, caplog):
+def test_leader_neither_serves_nor_backs_up_while_its_comparisons_time_out(tmp_path, caplog):
     overload = tmp_path / "overload"
     launcher = running_first(_SLOW_WHILE.format(str(overload)))
     archive = tmp_path / "archive"  # absent at first, so that it needs a base later
@@ -435,7 +435,7 @@ def test_a_leader_whose_first_comparisons_time_out_keeps_its_copy_back(tmp_path,
         wait_until(lambda: any(archive.glob("*/base/*")), 60)
 
 
-def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
+def test_member_that_cannot_compare_replicas_serves_with_a_warning(pair):
     voter, standby, client = pair
     standby.kill()
     voter.kill()
@@ -456,7 +456,7 @@ def test_the_status_names_a_copy_that_was_not_compared_for_long(pair):
 
 
 @pytest.mark.parametrize("pair", [{"cluster.replica.verifier.FIRST_INTERVAL": 600}], indirect=True)
-def test_a_page_that_only_its_source_vouches_for_costs_the_copy_its_vote(pair):
+def test_replica_abstains_after_a_repair_with_an_unverifiable_page(pair):
     voter, _, client = pair
     repairs = [flip_bit(voter, ""), flip_bit(voter, ".sums")]
     assert client.verify().is_verified
@@ -509,7 +509,7 @@ def test_a_rolling_restart_of_two_does_not_hand_over_to_a_wrong_copy(tmp_path):
 
 
 @pytest.mark.release
-def test_two_suspects_do_not_wait_for_each_other(three):
+def test_two_suspect_replicas_do_not_deadlock(three):
     cluster, _ = three
     for member in cluster.members:
         member.kill()

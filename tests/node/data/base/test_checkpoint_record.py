@@ -35,7 +35,7 @@ def test_each_flipped_bit_and_each_truncation_is_noticed():
     assert [each for each in (*flipped, *cut) if not is_refused(each)] == []
 
 
-def test_earlier_releases_read_it():
+def test_record_stays_readable_for_earlier_releases():
     values = json.loads(MARK.to_json())
     assert {**values, "databases": tuple(values["databases"])} == MARK.to_dict()
 
@@ -49,7 +49,7 @@ def test_the_checkpoint_record_of_an_earlier_release_gets_its_checksum_at_the_st
         assert path.read_bytes() == mark.to_json()
 
 
-def test_a_lost_checkpoint_record_is_not_that_of_an_empty_base(tmp_path):
+def test_missing_record_beside_database_files_is_reported_as_damage(tmp_path):
     assert read_checkpoint(LocalFiles(tmp_path)) == CheckpointRecord()
     (tmp_path / "base").mkdir()
     (tmp_path / "base" / "0").touch()

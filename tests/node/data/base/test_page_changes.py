@@ -65,7 +65,7 @@ def one_large(size=40, part=2):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_each_checkpoint_record_is_outside_of_transactions_and_has_all_before(seed, tmp_path):
+def test_checkpoint_contains_exactly_the_transactions_up_to_its_index(seed, tmp_path):
     log, base = random_log(seed), Base(tmp_path)
     log.save(tmp_path, seed % 4 * 3 + 1)
     for committed in range(len(log.entries) + 1):
@@ -88,7 +88,7 @@ def test_one_checkpoint_gives_the_same_file_numbers_as_many(seed, tmp_path):
     assert databases(whole) == log.databases
 
 
-def test_the_log_is_read_twice_however_long_it_takes(tmp_path, monkeypatch):
+def test_checkpoint_reads_each_segment_of_a_large_transaction_only_twice(tmp_path, monkeypatch):
     log, base, reads = one_large(), Base(tmp_path), Counter()
     segments = log.save(tmp_path, 4)
     read = base_module.read_segment
@@ -110,7 +110,7 @@ def test_memory_does_not_grow_with_a_transaction(tmp_path):
     assert databases(base) == log.databases
 
 
-def test_a_kill_between_any_two_system_calls(tmp_path, monkeypatch):
+def test_checkpoint_killed_at_any_system_call_is_repaired(tmp_path, monkeypatch):
     """The next start has the databases of one entry, even if it knows of no committed one."""
     log = random_log(1, 24)
     log.save(tmp_path, 6)
@@ -161,7 +161,7 @@ class Store:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_store_is_notified_before_and_after(seed, tmp_path):
+def test_page_store_stays_consistent_through_checkpoints(seed, tmp_path):
     log = random_log(seed)
     store = Store(log)
     base = store.base = Base(tmp_path, store=store)
@@ -173,7 +173,7 @@ def test_the_store_is_notified_before_and_after(seed, tmp_path):
     assert set(log.databases) <= set(store.settled)
 
 
-def test_a_log_that_loses_the_end_of_a_transaction(tmp_path):
+def test_transaction_whose_last_chunks_are_lost_is_not_applied(tmp_path):
     log = one_large()
     segments = log.save(tmp_path, 2)
     base = Base(tmp_path)
@@ -185,7 +185,7 @@ def test_a_log_that_loses_the_end_of_a_transaction(tmp_path):
     assert databases(base) == log.states[2]
 
 
-def test_a_log_that_lacks_the_beginning_of_a_transaction(tmp_path):
+def test_checkpoint_fails_if_the_first_chunk_of_a_transaction_is_missing(tmp_path):
     log = one_large()
     del log.entries[2]
     log.save(tmp_path, 100)
@@ -194,7 +194,7 @@ def test_a_log_that_lacks_the_beginning_of_a_transaction(tmp_path):
     assert not Base(tmp_path).checkpoint.begun
 
 
-def test_chunks_show_what_is_committed(tmp_path):
+def test_commit_index_is_inferred_from_chunks_in_the_log(tmp_path):
     log = MadeLog()
     log.begin("a", 100)
     log.go_on(CHUNK_WINDOW - 1)
@@ -219,7 +219,7 @@ def test_segments_stay_for_a_member_that_catches_up(tmp_path, monkeypatch):
     assert len(closed_segments(tmp_path)) == 1
 
 
-def test_a_snapshot_waits_until_the_member_has_loaded_it(tmp_path, monkeypatch):
+def test_snapshot_is_adopted_only_after_the_member_has_loaded_it(tmp_path, monkeypatch):
     """Until then the store reads the old files."""
     monkeypatch.setattr(base_module, "check_database", lambda *_: None)
     log, store = one_large(), Mock()
@@ -251,12 +251,12 @@ def entry(index, *arguments, **options):
     return Entry(index, 1, COMMAND, memoryview(command(*arguments, **options)))
 
 
-def test_a_chunk_number_counts_only_with_a_timestamp():
+def test_chunk_number_is_ignored_in_an_entry_without_a_timestamp():
     found = read_transaction(entry(1, "a", {2: page(2, 0, 0)}, 7, commits=False, at=0))
     assert (found.chunk, found.commits) == (0, True)
 
 
-def test_the_last_chunk_has_the_size_of_the_first():
+def test_assembled_transaction_takes_the_database_size_from_its_first_chunk():
     assembly = ChunkTracker()
     assert assembly.read(entry(4, "a", {1: page(1, 9, 0)}, 1, commits=False)) is None
     assert assembly.read(entry(5, "b", {2: page(2, 0, 0)})).chunks == ()
@@ -274,7 +274,7 @@ def test_page_numbers_are_a_sorted_set():
 
 
 @pytest.mark.parametrize("left", [None, 0, 2])
-def test_no_checkpoint_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypatch, left):
+def test_checkpoint_refuses_a_truncated_file_instead_of_padding_it(tmp_path, monkeypatch, left):
     log, base, suspect = MadeLog(), Base(tmp_path), Mock()
     monkeypatch.setattr(base_module, "suspect", suspect)
     log.write("a", 5)

@@ -98,7 +98,7 @@ def follow(directory):
         base.follow(segment.last, lag=0)
 
 
-def test_it_has_what_the_member_has(make_node, eventually, tmp_path):
+def test_checkpointed_files_have_the_same_rows_as_the_member(make_node, eventually, tmp_path):
     """The files and the last entries in the log together give the databases."""
     with make_node(kept_log=KEPT) as member:
         fill(member, 60)
@@ -118,7 +118,7 @@ def test_it_has_what_the_member_has(make_node, eventually, tmp_path):
                 assert connection.execute("SELECT * FROM t").fetchall() == expected[name]
 
 
-def test_a_checkpoint_is_less_than_what_may_be_left(directory, monkeypatch):
+def test_small_checkpoints_repeat_until_the_log_is_within_its_limit(directory, monkeypatch):
     """As with large databases, for which much of the log may be left."""
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     sizes = {each.last: each.path.stat().st_size for each in closed_segments(directory)}
@@ -130,7 +130,7 @@ def test_a_checkpoint_is_less_than_what_may_be_left(directory, monkeypatch):
     assert sum(left) <= kept * 5 // 4 + left[0]
 
 
-def test_a_checkpoint_waits_for_its_share_of_the_log_and_then_takes_all_of_it(directory):
+def test_checkpoint_waits_for_enough_log_and_then_applies_all_of_it(directory):
     segments = closed_segments(directory)
     base = Base(directory, sum(each.weight for each in segments))
     assert not base.follow(segments[-2].last)
@@ -138,7 +138,7 @@ def test_a_checkpoint_waits_for_its_share_of_the_log_and_then_takes_all_of_it(di
     assert base.checkpoint.index == segments[-1].last
 
 
-def test_less_is_applied_after_an_attempt_that_failed(directory, monkeypatch):
+def test_repair_completes_a_failed_checkpoint_even_after_a_shorter_one(directory, monkeypatch):
     """The files have parts of what came later, so the next start has to go on up to there."""
     first, *_, last = [each.last for each in closed_segments(directory)]
     base = Base(directory)
@@ -153,7 +153,9 @@ def test_less_is_applied_after_an_attempt_that_failed(directory, monkeypatch):
     assert rows(directory / "base" / "0")
 
 
-def test_a_kill_between_any_two_system_calls(directory, monkeypatch, tmp_path):
+def test_checkpoint_killed_at_any_system_call_gives_the_same_files_on_retry(
+    directory, monkeypatch, tmp_path
+):
     """After each, the base is brought up to the same files as without it."""
     for name in ("fsync", "fdatasync"):  # they still count as calls
         monkeypatch.setattr(base_module.os, name, lambda _file: None)
@@ -177,7 +179,7 @@ def test_a_kill_between_any_two_system_calls(directory, monkeypatch, tmp_path):
     assert number > 50
 
 
-def test_a_backup_from_the_files_while_they_change(make_node, eventually, monkeypatch, tmp_path):
+def test_dump_during_writes_is_consistent_and_current(make_node, eventually, monkeypatch, tmp_path):
     """It has all that was written before, and whole transactions."""
     monkeypatch.setattr(dump_module, "_LARGE", 0)
     stop, written = threading.Event(), 0
@@ -210,7 +212,9 @@ def test_a_backup_from_the_files_while_they_change(make_node, eventually, monkey
             writer.join()
 
 
-def test_a_backup_goes_on_at_another_member(monkeypatch, eventually, tmp_path):
+def test_dump_resumes_from_another_member_when_its_source_is_killed(
+    monkeypatch, eventually, tmp_path
+):
     """What it has from the one that was killed is not copied again."""
     monkeypatch.setattr(dump_module, "_LARGE", 0)
     with LocalCluster(3, kept_log=KEPT) as cluster:
@@ -238,7 +242,7 @@ def test_a_backup_goes_on_at_another_member(monkeypatch, eventually, tmp_path):
         assert rows(tmp_path / "copy") == expected
 
 
-def test_a_damaged_page_is_noticed(make_node):
+def test_damaged_page_prevents_the_start_until_the_damage_is_accepted(make_node):
     """And can be accepted, where nobody else has the data."""
     with make_node(kept_log=KEPT) as member:
         fill(member, 60, databases=["app"])
@@ -255,7 +259,7 @@ def test_a_damaged_page_is_noticed(make_node):
         assert client.databases()["app"] == len(content)
 
 
-def test_the_members_sqlite_checks_a_snapshot(make_node, tmp_path):
+def test_snapshot_check_accepts_new_sql_syntax_but_not_a_damaged_schema(make_node, tmp_path):
     """It tells newer syntax from a damaged definition, which Python's SQLite may not."""
     with make_node() as member, closing(connect([member.address], "app")) as connection:
         connection.executescript("CREATE TABLE t (a CHECK (a < 1_000)); INSERT INTO t VALUES (1)")
@@ -266,7 +270,7 @@ def test_the_members_sqlite_checks_a_snapshot(make_node, tmp_path):
         check_database(path, path)
 
 
-def test_a_directory_with_snapshots(make_node, eventually):
+def test_directory_with_libdqlite_snapshots_is_converted_with_all_rows(make_node, eventually):
     """As older versions, and other programs, leave them: compressed."""
     with (
         make_node(launcher=plain()) as member,

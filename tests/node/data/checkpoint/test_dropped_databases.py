@@ -65,7 +65,7 @@ def has_text(directory, text):
 
 
 @pytest.mark.release
-def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
+def test_dropped_database_is_erased_from_disk_without_further_writes(make_node, eventually):
     with make_node() as member:
         for name in ("first", "customer", "last"):
             write([member.address], name, f"row of {name}")
@@ -79,7 +79,7 @@ def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
         assert FREE_PLACE not in Base(member.data_dir).checkpoint.databases  # number reused
 
 
-def test_many_databases_come_and_go(make_node, eventually):
+def test_creating_and_dropping_many_databases_leaves_no_extra_files(make_node, eventually):
     with make_node(kept_log=KEPT) as member:
         for number in range(60):
             write([member.address], f"tenant_{number}", "row", size=20_000)
@@ -94,7 +94,7 @@ def test_many_databases_come_and_go(make_node, eventually):
 
 
 @pytest.mark.parametrize("missed", [1, 50], ids=["by the log", "by a copy"])
-def test_a_member_that_was_away(eventually, missed):
+def test_returning_member_applies_the_drops_that_it_missed(eventually, missed):
     with (
         LocalCluster(3, kept_log=KEPT, network_latency_ms=200) as cluster,
         Client(cluster.addresses) as client,
@@ -117,7 +117,9 @@ def test_a_member_that_was_away(eventually, missed):
             assert connection.execute("SELECT a FROM t").fetchall() == [("new row",)] * missed
 
 
-def test_a_snapshot_of_another_program(machines_with_plain_leader, eventually):
+def test_snapshot_from_a_plain_libdqlite_leader_removes_a_dropped_database(
+    machines_with_plain_leader, eventually
+):
     """It lacks the database, which libdqlite would keep."""
     leader, member = machines_with_plain_leader
     write([leader.address], "gone", "old row")
@@ -150,7 +152,7 @@ def machines_with_plain_leader(make_node, addresses, tmp_path):
         yield leader, member
 
 
-def test_a_tombstone_with_a_name(make_node, monkeypatch):
+def test_tombstone_left_by_an_older_release_is_removed_at_the_start(make_node, monkeypatch):
     """Older versions leave it in their files when they apply a removal."""
     with make_node() as member:
         for name in ("gone", "stays"):
@@ -167,7 +169,7 @@ def test_a_tombstone_with_a_name(make_node, monkeypatch):
         assert "gone" not in base.checkpoint.databases
 
 
-def test_a_backup_of_a_database_that_is_removed_meanwhile(
+def test_dump_fails_if_the_database_is_dropped_meanwhile(
     make_node, eventually, monkeypatch, tmp_path
 ):
     """It fails: an empty file would pass for a backup."""
@@ -254,7 +256,7 @@ def check_history(directory, moments, path, every=1):
 
 
 @pytest.mark.parametrize("copied", [0, 1 << 30], ids=["linked", "copied"])
-def test_the_history_has_removed_databases(stopped, monkeypatch, tmp_path, copied):
+def test_dropped_databases_can_be_restored_from_the_history(stopped, monkeypatch, tmp_path, copied):
     monkeypatch.setattr(history_module, "MAX_COPIED", copied)
     directory, moments = stopped
     check_history(directory, moments, tmp_path / "then", every=2)
@@ -263,7 +265,9 @@ def test_the_history_has_removed_databases(stopped, monkeypatch, tmp_path, copie
 
 @pytest.mark.release
 @pytest.mark.parametrize("copied", [0, 1 << 30], ids=["linked", "copied"])
-def test_a_kill_while_files_are_replaced(stopped, monkeypatch, tmp_path, copied):
+def test_kill_while_checkpointing_a_drop_keeps_data_and_history_intact(
+    stopped, monkeypatch, tmp_path, copied
+):
     """After each, the base and the history are as good as without it."""
     monkeypatch.setattr(history_module, "MAX_COPIED", copied)
     directory, moments = stopped
@@ -286,7 +290,7 @@ def test_a_kill_while_files_are_replaced(stopped, monkeypatch, tmp_path, copied)
     assert number > 20
 
 
-def test_a_running_member_shows_the_removal(make_node, tmp_path):
+def test_drop_is_listed_in_the_history_and_the_state_before_it_is_restorable(make_node, tmp_path):
     with make_node(kept_log=KEPT) as member:
         write([member.address], "app", "row", 3)
         drop([member.address], "app")
@@ -297,7 +301,7 @@ def test_a_running_member_shows_the_removal(make_node, tmp_path):
     assert labels(tmp_path / "then") == {"row": 3}
 
 
-def test_the_archive_has_removed_databases(make_node, eventually, tmp_path):
+def test_dropped_databases_can_be_restored_from_the_archive(make_node, eventually, tmp_path):
     """Also from a copy of the files that has free places, and for a whole member."""
     archive = tmp_path / "archive"
     archive.mkdir()

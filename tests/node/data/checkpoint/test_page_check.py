@@ -71,7 +71,7 @@ def test_exactly_the_changed_pages_are_found(file, seed):
     assert list(Damage.of(file.compare_all()).pages) == pages
 
 
-def test_files_that_end_at_the_same_page(file):
+def test_truncation_of_both_database_and_checksum_file_is_detected(file):
     os.truncate(file.path, 10 * PAGE)
     os.truncate(file.sums_path, 10 * 4)
     damage = Damage.of(file.compare_all())
@@ -79,7 +79,7 @@ def test_files_that_end_at_the_same_page(file):
     assert "sizes do not match" in damage.problem
 
 
-def test_a_start_compares_all_pages_only_after_a_suspicion(file, repairer, monkeypatch):
+def test_start_checks_all_pages_only_if_damage_is_suspected(file, repairer, monkeypatch):
     monkeypatch.setattr(page_check, "STARTUP_PAGES", RANGE_PAGES + 10)
     flip(file.path, (PAGES - 1) * PAGE)
     repairer.examine()
@@ -92,7 +92,7 @@ def test_a_start_compares_all_pages_only_after_a_suspicion(file, repairer, monke
     assert not file.path.with_name(SUSPECT_FILE).exists()
 
 
-def test_a_sole_member_names_what_a_round_finds(file, repairer, a_round):
+def test_sole_member_reports_a_damaged_page_found_by_the_scrubber(file, repairer, a_round):
     a_round()
     assert repairer.trouble == ""
     flip(file.path, 600 * PAGE)
@@ -111,7 +111,7 @@ def test_no_snapshot_for_other_programs_has_a_damaged_page(file, repairer, tmp_p
     assert "page 601 does not match" in repairer.trouble
 
 
-def test_a_page_that_a_checkpoint_has_begun_is_no_damage(file, repairer, a_round):
+def test_page_of_an_unfinished_checkpoint_is_not_reported_as_damaged(file, repairer, a_round):
     file.path.with_name("mark").write_bytes(MARK.up_to(6).to_json())
     flip(file.path, 600 * PAGE)
     a_round()

@@ -26,7 +26,7 @@ from dqlite_node.data.directory.foreign_files import own_files
 pytestmark = pytest.mark.slow
 
 
-def test_the_format_is_that_of_go_dqlite(tmp_path):
+def test_identity_file_has_the_format_of_go_dqlite(tmp_path):
     identity = Identity(2**64 - 1, "db1.example.org:9001", 2)
     write_identity(tmp_path, identity)
     text = (tmp_path / "info.yaml").read_text()
@@ -36,12 +36,12 @@ def test_the_format_is_that_of_go_dqlite(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["info.yaml"]
 
 
-def test_no_identity(tmp_path):
+def test_missing_identity_file_reads_as_none(tmp_path):
     assert read_identity(tmp_path) is None
 
 
 @pytest.mark.parametrize("text", ["", "[]", "ID: x\nAddress: a\nRole: 0\n", "ID: 1\n", ": :\n\t"])
-def test_an_unreadable_identity(tmp_path, text):
+def test_malformed_identity_file_is_named_in_the_error(tmp_path, text):
     (tmp_path / "info.yaml").write_text(text)
     with pytest.raises(NodeStartError) as caught:
         read_identity(tmp_path)
@@ -54,7 +54,7 @@ def test_generated_ids_differ():
     assert all(1 < each < 2**63 for each in ids)
 
 
-def test_the_flag_of_a_member_that_joins(tmp_path):
+def test_join_flag_is_set_and_cleared(tmp_path):
     assert not is_joining(tmp_path)
     begin_join(tmp_path)
     assert is_joining(tmp_path)
@@ -77,13 +77,13 @@ def test_the_lock_excludes_this_process_and_others(tmp_path):
     DirectoryLock(tmp_path).release()
 
 
-def test_a_program_that_is_started_again_at_once(tmp_path):
+def test_directory_lock_waits_for_the_previous_holder(tmp_path):
     """It was killed, and its member still hands over."""
     threading.Timer(0.5, DirectoryLock(tmp_path).release).start()
     DirectoryLock(tmp_path, 20).release()
 
 
-def test_backups_beside_the_log(make_node):
+def test_user_files_named_like_log_files_are_left_alone(make_node):
     """A job writes them to the only folder in which the service may write."""
     with make_node() as member:
         member.open_db("app")
@@ -97,7 +97,7 @@ def test_backups_beside_the_log(make_node):
     assert [(member.data_dir / name).read_text() for name in names] == list(names)
 
 
-def test_a_temporary_file_that_a_kill_leaves_is_the_members(tmp_path, monkeypatch):
+def test_leftover_temporary_file_is_recognised_as_the_members_own(tmp_path, monkeypatch):
     """Without O_TMPFILE, as on NFS, such a file has a name for a moment."""
     real = os.open
 

@@ -110,7 +110,9 @@ def salvage(directory):
 
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("file", FILES)
-def test_all_rows_or_the_name_of_the_file(directory, rows, interposer, file, damage):
+def test_start_with_a_damaged_file_serves_all_rows_or_names_the_file(
+    directory, rows, interposer, file, damage
+):
     path = FILES[file](directory)
     DAMAGE[damage](path)
     with interposer("bad sectors", path) if damage == "unreadable" else nullcontext():
@@ -124,7 +126,7 @@ def test_all_rows_or_the_name_of_the_file(directory, rows, interposer, file, dam
 @pytest.mark.release
 @pytest.mark.parametrize("damage", ["half", "junk", "gone"])
 @pytest.mark.parametrize("file", ["closed segment", "open segment", "base/0.sums"])
-def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, damage):
+def test_recover_drop_damaged_keeps_the_intact_rows(directory, rows, file, damage):
     DAMAGE.get(damage, Path.unlink)(FILES[file](directory))
     with pytest.raises(NodeStartError, match="recover --drop-damaged"):
         rows()
@@ -133,7 +135,7 @@ def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, dam
 
 
 @pytest.mark.release
-def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, directory, rows, capsys):
+def test_recover_drop_damaged_opens_a_truncated_database(killed, directory, rows, capsys):
     os.truncate(directory / "base" / "0", 100_000)
     with pytest.raises(NodeStartError, match=r"sizes do not match.*recover --drop-damaged"):
         rows()
@@ -159,7 +161,7 @@ def test_only_proven_damage_gets_the_hint_for_damage(tmp_path, message, advice):
     assert ("joins as a new one" in hint) == (advice == "--drop-damaged")
 
 
-def test_a_lost_checkpoint_record(directory, rows):
+def test_missing_checkpoint_record_prevents_the_start(directory, rows):
     (directory / "base" / "mark").unlink()
     with pytest.raises(NodeStartError, match="base/mark is missing"):
         rows()
@@ -168,14 +170,14 @@ def test_a_lost_checkpoint_record(directory, rows):
 @pytest.mark.parametrize(
     "change", ['"index": "7"', '"begun": -1', '"configuration": "xyz"', '"databases": [1]']
 )
-def test_a_checkpoint_record_with_wrong_values(directory, change):
+def test_altered_checkpoint_record_is_reported_as_damaged(directory, change):
     path = directory / "base" / "mark"
     path.write_text(f"{path.read_text()[:-1]}, {change}}}")
     with pytest.raises(NodeStartError, match="base/mark is damaged"):
         Base(directory).checkpoint  # noqa: B018
 
 
-def test_a_database_that_is_larger_than_the_address_space(directory, rows):
+def test_database_larger_than_the_address_space_opens(directory, rows):
     """The file has holes, which take no room on the disk, and whose checksums are zero, too."""
     pages = (3 << 30) // 4096
     path = directory / "base" / "0"
@@ -192,7 +194,7 @@ def test_a_database_that_is_larger_than_the_address_space(directory, rows):
 
 @pytest.mark.parametrize("damage", ["half", "junk"])
 @pytest.mark.parametrize("suffix", ["", ".meta"])
-def test_a_snapshot(directory, suffix, damage):
+def test_damaged_snapshot_is_named_in_the_error(directory, suffix, damage):
     """As older versions and other programs leave them."""
     Base(directory).write_snapshot()
     (meta,) = directory.glob("snapshot-*.meta")

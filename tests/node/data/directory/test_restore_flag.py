@@ -18,7 +18,7 @@ CREATE, INSERT, SELECT = "CREATE TABLE t AS SELECT 1", "INSERT INTO t VALUES (2)
 
 
 @pytest.mark.slow
-def test_a_restored_private_member_goes_on_with_its_archive(data_dir, tmp_path, caplog):
+def test_restored_private_member_continues_its_archive(data_dir, tmp_path, caplog):
     (archive := tmp_path / "archive").mkdir()
     with App(data_dir, archive=archive):
         sql_in(data_dir, CREATE)
@@ -34,7 +34,9 @@ def test_a_restored_private_member_goes_on_with_its_archive(data_dir, tmp_path, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_private", [True, False], ids=["private", "address"])
-def test_a_restore_beside_other_files(data_dir, tmp_path, addresses, is_private):
+def test_restore_keeps_user_files_and_refuses_to_overwrite_a_member(
+    data_dir, tmp_path, addresses, is_private
+):
     mine = put_files(new := tmp_path / "new", "sales.csv", "base/notes", "history/notes")
     address = "" if is_private else addresses[0]
     sql_in(data_dir, CREATE)
@@ -57,7 +59,7 @@ def test_a_failed_restore_leaves_only_the_users_files(tmp_path):
     assert list(new.iterdir()) == [new / "sales.csv"]
 
 
-def test_an_unfinished_restore_names_only_its_own_folder(tmp_path):
+def test_hint_for_an_unfinished_restore_says_to_empty_only_the_subfolder(tmp_path):
     put_files(tmp_path, "sales.csv")
     with restoring(tmp_path, wants_subfolder=False), pytest.raises(ArchiveError) as refusal:
         restore_member(str(tmp_path / "archive"), tmp_path, "", NEWEST)

@@ -50,7 +50,7 @@ def open_on_purpose(address, directory):
         assert execute(address, "SELECT * FROM t") == [(7,)]
 
 
-def test_only_a_private_member_starts_without_the_secret(address, data_dir):
+def test_secured_directory_opens_without_the_secret_only_as_a_private_member(address, data_dir):
     with App(data_dir, address, secret=OLD):
         execute(address, secret=OLD)
     with App(data_dir) as private:
@@ -60,19 +60,21 @@ def test_only_a_private_member_starts_without_the_secret(address, data_dir):
     open_on_purpose(address, data_dir)
 
 
-def test_a_failed_start_secures_nothing(address, data_dir, tmp_path):
+def test_failed_start_does_not_mark_the_directory_as_secured(address, data_dir, tmp_path):
     with pytest.raises(NodeStartError, match="cannot be read"):
         Node(address, data_dir, secret_file=tmp_path / "missing").start()
     assert not is_secured(data_dir)
 
 
 @pytest.mark.parametrize("content", ["", '[{"name": "ann"}]'])
-def test_an_applications_file_of_users_is_no_sign(tmp_path, content):
+def test_unrelated_users_file_does_not_mark_the_directory_as_secured(tmp_path, content):
     (tmp_path / USERS_FILE).write_text(content)
     assert not is_secured(tmp_path)
 
 
-def test_restored_and_recovered_without_users(address, data_dir, tmp_path, eventually):
+def test_directory_without_users_stays_secured_after_restore_and_recovery(
+    address, data_dir, tmp_path, eventually
+):
     archive = tmp_path / "archive"
     (archive / "secured").mkdir(parents=True)  # a folder of the user's
     with Node(address, data_dir, archive=archive):
@@ -90,7 +92,9 @@ def test_restored_and_recovered_without_users(address, data_dir, tmp_path, event
     refusal(address, data_dir)
 
 
-def test_users_are_the_sign_in_data_of_an_earlier_release(address, data_dir, tmp_path, eventually):
+def test_directory_of_an_earlier_release_counts_as_secured_if_it_has_users(
+    address, data_dir, tmp_path, eventually
+):
     with Node(address, data_dir, secret=OLD), Client(address, secret=OLD, timeout=30) as client:
         execute(address, secret=OLD)
         client.add_user("ann")

@@ -45,7 +45,7 @@ def flat(data_dir):
     return data_dir
 
 
-def test_a_url_takes_a_subfolder_that_app_and_node_find(data_dir, addresses):
+def test_app_and_node_find_the_subfolder_that_a_url_created(data_dir, addresses):
     sql_in(data_dir, CREATE)
     with App(data_dir) as app, closing(app.connect("shop")) as db:
         assert db.execute(SELECT).fetchall() == [(1,)]
@@ -67,7 +67,7 @@ def test_a_new_member_leaves_a_used_folder_as_it_is(data_dir, addresses, more):
     assert set(os.listdir(data_dir)) == before | {SUBFOLDER, LOCK_FILE}
 
 
-def test_a_node_store_does_not_make_a_folder_a_members(data_dir, addresses):
+def test_cluster_yaml_alone_does_not_make_a_folder_a_data_directory(data_dir, addresses):
     put_files(data_dir, "base/sales.csv")
     (data_dir / "cluster.yaml").write_text(f"- Address: {addresses[0]}\n  ID: 7\n  Role: 0\n")
     mine = content_of(data_dir)
@@ -78,14 +78,14 @@ def test_a_node_store_does_not_make_a_folder_a_members(data_dir, addresses):
     assert mine.items() <= content_of(data_dir).items()
 
 
-def test_files_of_the_options_and_of_the_volume_do_not_count(data_dir, addresses):
+def test_secret_file_and_lost_and_found_do_not_force_a_subfolder(data_dir, addresses):
     put_files(data_dir, "lost+found/1", "keys/secret")
     (data_dir / "keys/secret").write_text(os.urandom(32).hex())
     with Node(addresses[0], data_dir, secret_file=data_dir / "keys/secret"):
         assert (data_dir / "info.yaml").exists()
 
 
-def test_later_files_among_the_members_are_left_alone(
+def test_user_files_added_to_a_data_directory_are_left_alone(
     flat, addresses, tmp_path, caplog, eventually
 ):
     script_in(flat, "INSERT INTO t VALUES (2)", ending=ENDINGS["kill"])
@@ -101,7 +101,7 @@ def test_later_files_among_the_members_are_left_alone(
     assert mine.items() <= content_of(flat).items()
 
 
-def test_a_file_under_a_name_that_the_member_needs_is_named(flat):
+def test_user_file_with_a_reserved_name_is_reported_and_kept(flat):
     for name in RESERVED:
         mine, top = put_files(flat, name), name.partition("/")[0]
         with pytest.raises(OperationalError, match=f"{flat / top} was not made by the member"):

@@ -56,7 +56,7 @@ class Log:
 
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("restarts", ["none", "to the wrong clock", "to the right clock"])
-def test_a_clock_that_was_wrong_for_a_while(error, restarts):
+def test_times_resolve_correctly_after_a_temporarily_wrong_clock(error, restarts):
     for seed in range(20):
         log = Log(seed).write().write(restart=True)
         log.write(error, restart="wrong" in restarts).write(restart="right" in restarts)
@@ -66,14 +66,14 @@ def test_a_clock_that_was_wrong_for_a_while(error, restarts):
 
 
 @pytest.mark.parametrize("error", ERRORS)
-def test_a_clock_that_goes_to_and_fro(error):
+def test_times_resolve_correctly_after_repeated_clock_jumps(error):
     for seed in range(20):
         log = Log(seed).write().write(error).write().write(error).write(2 * error // 3).write()
         assert set(log.answers(60 * YEAR)) == {True}
 
 
 @pytest.mark.parametrize("error", ERRORS)
-def test_a_wrong_clock_between_two_restarts(error):
+def test_wrong_clock_between_two_restarts_affects_only_that_run(error):
     """Only the times of its own transactions are lost."""
     for seed in range(20):
         log = Log(seed).write()
@@ -86,7 +86,7 @@ def test_a_wrong_clock_between_two_restarts(error):
 
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("is_corrected", [False, True])
-def test_one_jump_gives_no_wrong_restore_point(error, is_corrected):
+def test_single_clock_jump_never_gives_a_wrong_restore_point(error, is_corrected):
     """Nothing tells whether it has made the clock right, except a time that is still to come."""
     for seed in range(20):
         log = Log(seed).write(error * is_corrected).write(error * (not is_corrected))
@@ -97,19 +97,19 @@ def test_one_jump_gives_no_wrong_restore_point(error, is_corrected):
 
 
 @pytest.mark.parametrize("error", [HOUR, -HOUR])
-def test_a_restart_with_a_clock_that_stays_wrong(error):
+def test_restart_with_a_lasting_clock_error_gives_no_wrong_restore_point(error):
     for seed in range(20):
         assert False not in Log(seed).write().write(error, restart=True).answers(2 * SECOND)
 
 
-def test_times_far_from_a_jump_are_those_of_the_clock():
+def test_times_long_before_a_clock_jump_still_resolve():
     log = Log(0).write()
     log.now += 5 * HOUR
     log.write().write(-HOUR)
     assert log.answers(SECOND)[0] is True
 
 
-def test_a_long_stop_is_no_wrong_clock():
+def test_long_downtime_is_not_mistaken_for_a_wrong_clock():
     log = Log(0).write()
     log.now += 9 * HOUR
     log.write(restart=True).write(-HOUR)

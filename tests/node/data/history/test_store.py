@@ -81,7 +81,7 @@ def stopped(original, tmp_path):
     return shutil.copytree(original[0], tmp_path / "member"), original[1]
 
 
-def test_each_moment_comes_back(make_node, eventually, tmp_path):
+def test_restore_gives_the_rows_that_existed_at_each_point_in_time(make_node, eventually, tmp_path):
     """From the directory and from the running member, also when the log was cut long ago."""
     with make_node(kept_log=KEPT) as member:
         moments = write_and_read(member.address, 121, 30)
@@ -95,7 +95,7 @@ def test_each_moment_comes_back(make_node, eventually, tmp_path):
     assert len(moments) == 5
 
 
-def test_now_has_the_newest_commit(cluster, database, tmp_path):
+def test_restore_to_now_includes_the_newest_commit(cluster, database, tmp_path):
     """Followers give the copy, and may get a commit later than the client its answer."""
     options = parse(cluster.addresses, database)
     with closing(connect(cluster.addresses, database, autocommit=True)) as connection:
@@ -106,7 +106,7 @@ def test_now_has_the_newest_commit(cluster, database, tmp_path):
             assert len(rows(tmp_path / "then")) == number + 1
 
 
-def test_large_transactions(make_node, eventually, tmp_path):
+def test_state_after_each_large_transaction_is_restorable(make_node, eventually, tmp_path):
     """Their segments are kept as they are, since little would be saved."""
     with make_node(kept_log=KEPT) as member:
         moments = []
@@ -127,7 +127,7 @@ def test_large_transactions(make_node, eventually, tmp_path):
         assert rows(tmp_path / "then") == expected
 
 
-def test_a_start_keeps_the_history(make_node, eventually, tmp_path):
+def test_history_survives_a_restart(make_node, eventually, tmp_path):
     with make_node(kept_log=KEPT) as member:
         moments = write_and_read(member.address, 90, 30)
         eventually(lambda: list((member.data_dir / "history").glob("*.before")))
@@ -140,7 +140,7 @@ def test_a_start_keeps_the_history(make_node, eventually, tmp_path):
 
 
 @pytest.mark.release
-def test_it_has_a_limit(make_node, eventually, tmp_path):
+def test_history_stays_within_its_size_limit(make_node, eventually, tmp_path):
     limit = 300_000
     with make_node(kept_log=KEPT, kept_history=limit) as member:
         moments = write_and_read(member.address, 150, 1)
@@ -158,13 +158,13 @@ def test_it_has_a_limit(make_node, eventually, tmp_path):
     assert rows(tmp_path / "then") == inside[0][1]
 
 
-def test_nothing_is_kept_if_nobody_wants_it(make_node):
+def test_kept_history_of_zero_disables_the_history(make_node):
     with make_node(kept_log=KEPT, kept_history=0) as member:
         write_and_read(member.address, 100, 100)
         assert not (member.data_dir / "history").exists()
 
 
-def test_landmarks_are_what_people_remember(make_node):
+def test_bulk_deletes_bulk_updates_and_dropped_tables_become_landmarks(make_node):
     """Rows that were deleted or updated, with their number, and dropped tables."""
     with make_node() as member, closing(connect([member.address], "app")) as connection:
         connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
@@ -187,7 +187,7 @@ def test_landmarks_are_what_people_remember(make_node):
     assert found == [(60, "DELETED"), (40, "UPDATED"), (0, "DROPPED")]
 
 
-def test_a_kill_while_pages_are_kept(make_node, monkeypatch, tmp_path):
+def test_history_survives_kills_while_it_is_written(make_node, monkeypatch, tmp_path):
     """After each system call, the next start goes on, and the history is right or gone."""
     with make_node(kept_log=8 * KEPT) as member:
         moments = write_and_read(member.address, 60, 10)
@@ -209,7 +209,7 @@ def test_a_kill_while_pages_are_kept(make_node, monkeypatch, tmp_path):
     assert not list((member.data_dir / "history").glob(".*"))
 
 
-def test_a_full_segment_is_still_open(stopped, tmp_path):
+def test_restore_reads_several_open_segments(stopped, tmp_path):
     """As a kill may leave it: the next one has the newest transactions."""
     directory, moments = stopped
     for number, segment in enumerate(closed_segments(directory)[-2:], 1):
@@ -218,7 +218,7 @@ def test_a_full_segment_is_still_open(stopped, tmp_path):
     assert rows(tmp_path / "then") == moments[-1][1]
 
 
-def test_a_checkpoint_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
+def test_restore_is_correct_during_an_unfinished_checkpoint(stopped, monkeypatch, tmp_path):
     """Its old pages are there before the files change."""
     directory, _ = stopped
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
@@ -262,7 +262,7 @@ def test_a_recovery_keeps_the_history(stopped, monkeypatch, tmp_path):
         assert rows(tmp_path / "then") == expected
 
 
-def test_a_survey_reads_one_undo_file(stopped, monkeypatch):
+def test_listing_the_history_reads_only_the_oldest_undo_file(stopped, monkeypatch):
     """The oldest: all of them together may have a gigabyte."""
     directory, _ = stopped
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
@@ -282,7 +282,7 @@ def test_a_survey_reads_one_undo_file(stopped, monkeypatch):
     assert [name for name in names if "before" in name] == [f"history/{steps[0].name}"]
 
 
-def test_the_member_comes_first(stopped, monkeypatch):
+def test_history_never_blocks_log_compaction_and_yields_disk_space(stopped, monkeypatch):
     """Its log is cut, and its disk has room, whatever becomes of the history."""
     directory, _ = stopped
     folder = directory / "history"
@@ -299,7 +299,7 @@ def test_the_member_comes_first(stopped, monkeypatch):
     assert [each.name for each in folder.iterdir()] == [history_module.LIMIT]
 
 
-def test_the_log_need_not_wait_long(stopped, monkeypatch):
+def test_history_files_are_fsynced_in_small_pieces(stopped, monkeypatch):
     """Other files on the same disk are written in small pieces."""
     directory, _ = stopped
     sizes, sync = [0], os.fsync
@@ -320,7 +320,9 @@ def test_the_log_need_not_wait_long(stopped, monkeypatch):
 
 @pytest.mark.release
 @pytest.mark.parametrize("changes", [50, 1100], ids=["log", "snapshot"])
-def test_an_older_version_wrote_no_times(make_node, eventually, tmp_path, changes):
+def test_times_before_the_first_timestamped_commit_are_refused(
+    make_node, eventually, tmp_path, changes
+):
     """Its last state comes back, and no other one is taken for that of a moment."""
     with (
         make_node(launcher=plain()) as member,

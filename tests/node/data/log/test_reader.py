@@ -14,7 +14,7 @@ from dqlite_node.data.directory.file_names import HISTORY
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader, RemoteFiles
 
 
-def test_a_file_that_a_member_writes_between_two_requests():
+def test_remote_file_created_between_two_requests_is_not_read_as_empty():
     """It was taken for an empty one, when a member wrote its first mark during a restore."""
     files = {}
 
@@ -69,7 +69,7 @@ def test_the_files_are_listed_again_only_if_a_segment_has_gone(folder, is_moved)
     assert len(listings) == (4 if is_moved else 2)
 
 
-def test_a_segment_is_read_on_from_where_the_reader_has_stopped(folder):
+def test_reader_resumes_a_segment_where_it_stopped(folder):
     """A limit counts pages, and a batch has a little more than these: so `read` goes round."""
     reads = []
 

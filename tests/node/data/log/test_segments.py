@@ -91,7 +91,7 @@ def lose_the_leader(cluster):
 
 
 @pytest.mark.parametrize("removal", [1, 2])
-def test_a_kill_while_entries_are_taken_back(interposer, removal, tmp_path):
+def test_kill_during_log_truncation_leaves_the_replicas_equal(interposer, removal, tmp_path):
     """The next starts neither apply them, nor number other entries wrongly."""
     # With this latency the leader goes on for 15 seconds without the others.
     with LocalCluster(3, directory=tmp_path, network_latency_ms=1000) as patient:
@@ -128,7 +128,7 @@ def test_a_kill_while_entries_are_taken_back(interposer, removal, tmp_path):
         ("1-1 2-16 17-34", "1-1 2-16 17-34"),
     ],
 )
-def test_one_of_two_twins_is_kept(tmp_path, there, kept):
+def test_repair_keeps_one_of_two_overlapping_segments(tmp_path, there, kept):
     make_segments(tmp_path, there)
     repair_log(tmp_path, 0, 0)
     assert " ".join(f"{each.first}-{each.last}" for each in closed_segments(tmp_path)) == kept
@@ -139,21 +139,21 @@ def make_segments(directory, names):
         (directory / "-".join(part.zfill(16) for part in name.split("-"))).touch()
 
 
-def test_databases_that_may_have_what_was_taken_back(tmp_path, own_log):
+def test_repair_logs_an_error_if_truncated_entries_may_have_been_applied(tmp_path, own_log):
     make_segments(tmp_path, "2-16 2-17 17-34")
     repair_log(tmp_path, 34, 0)
     assert [each.levelno for each in own_log.records] == [logging.ERROR]
     assert "never committed" in own_log.text
 
 
-def test_a_gap_is_damage_and_nothing_is_removed(tmp_path):
+def test_gap_in_the_log_prevents_the_start_and_no_segment_is_removed(tmp_path):
     make_segments(tmp_path, "1-10 21-30")
     with pytest.raises(NodeStartError, match="no file of its log has the entries 11 to 20"):
         repair_log(tmp_path, 5, 0)
     assert len(closed_segments(tmp_path)) == 2
 
 
-def test_segments_before_a_snapshot_that_a_leader_has_sent(tmp_path):
+def test_repair_removes_segments_older_than_a_received_snapshot(tmp_path):
     """libdqlite removes them next. Beside an empty open segment it would refuse them."""
     make_segments(tmp_path, "1-10 11-20")
     for name in ("open-1", "snapshot-2-50-1", "snapshot-2-50-1.meta"):
@@ -163,7 +163,7 @@ def test_segments_before_a_snapshot_that_a_leader_has_sent(tmp_path):
 
 
 @pytest.mark.parametrize("tear", ["end", "beginning"])
-def test_a_large_write_that_did_not_end(make_node, tear):
+def test_torn_uncommitted_large_write_is_dropped_at_the_start(make_node, tear):
     """A disk may store any part of it. It is one entry, and larger than the segments of 1 MB."""
     member = make_node(kept_log=4 << 20)
     with member, closing(connect(member.address, autocommit=True)) as connection:
@@ -179,7 +179,7 @@ def test_a_large_write_that_did_not_end(make_node, tear):
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
-def test_a_large_write_that_was_acknowledged_is_truncated(make_node):
+def test_truncated_committed_write_prevents_the_start(make_node):
     member = make_node(kept_log=4 << 20)
     with member, closing(connect(member.address, autocommit=True)) as connection:
         connection.execute("CREATE TABLE t (a)")
@@ -194,7 +194,7 @@ def test_a_large_write_that_was_acknowledged_is_truncated(make_node):
 
 
 @pytest.mark.parametrize("damage", [b"9", bytes(3 * 4096)], ids=["a byte", "blocks"])
-def test_damage_before_commits_that_were_not_noted(make_node, damage):
+def test_damage_before_later_commits_is_detected_without_the_commit_index(make_node, damage):
     """A power cut can set `base/committed` back, and damage an earlier write."""
     member = make_node()
     with member, closing(connect(member.address, autocommit=True)) as connection:
@@ -242,7 +242,7 @@ def list_members(directory, other_role):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("other_role", [Role.VOTER, Role.STANDBY], ids=["follower", "sole voter"])
-def test_no_choice_of_lost_sectors_passes_for_damage(tmp_path, other_role):
+def test_torn_write_is_never_reported_as_damage(tmp_path, other_role):
     """A follower writes many commits at once, a sole voter one of each database."""
     chance, path = random.Random(1), tmp_path / "open-1"
     list_members(tmp_path, other_role)
@@ -272,7 +272,9 @@ def test_no_choice_of_lost_sectors_passes_for_damage(tmp_path, other_role):
     ],
     ids=["sole voter", "its header", "a follower's byte", "the last header"],
 )
-def test_what_no_interrupted_write_explains(tmp_path, other_role, at, damage, later):
+def test_damage_that_cannot_be_a_torn_write_prevents_the_start(
+    tmp_path, other_role, at, damage, later
+):
     chance = random.Random(1)
     list_members(tmp_path, other_role)
     batches = (batch_of(commit(chance)) for _ in range(1 + later))

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 FIRST_TERM = struct.pack("<4Q", 1, 1, 1, 0)
 
 
-def test_a_founder_that_could_not_write_once_keeps_its_data(machines, eventually):
+def test_bootstrap_member_keeps_its_id_after_a_temporary_write_error(machines, eventually):
     """For a moment the founder's directory has a folder in the place of a file."""
     two = machines(2)
     number = min((0, 1), key=two.addresses.__getitem__)
@@ -32,7 +32,7 @@ def test_a_founder_that_could_not_write_once_keeps_its_data(machines, eventually
     assert founder.id == before
 
 
-def test_the_flag_is_on_disk_before_the_data_and_goes_last(tmp_path, monkeypatch):
+def test_bootstrap_flag_is_fsynced_first_and_removed_last(tmp_path, monkeypatch):
     (tmp_path / "join").touch()
     with syncs(monkeypatch) as synced:
         bootstrap_cluster(Identity(7, "127.0.0.1:1", 0), tmp_path)
@@ -41,7 +41,7 @@ def test_the_flag_is_on_disk_before_the_data_and_goes_last(tmp_path, monkeypatch
     assert flags[-2:] == [{"founding"}, set()]
 
 
-def test_a_kill_between_the_first_term_and_the_first_entry(make_node):
+def test_member_starts_after_a_kill_in_the_middle_of_its_bootstrap(make_node):
     """libdqlite itself founds the cluster of a member with id 1; it never had a leader then."""
     member = make_node(node_id=1)
     member.data_dir.mkdir()
@@ -53,7 +53,7 @@ def test_a_kill_between_the_first_term_and_the_first_entry(make_node):
 
 
 @pytest.mark.parametrize(("node_id", "folders"), [(2, []), (1, ["base"])])
-def test_a_term_that_no_bootstrap_has_left_stays(tmp_path, node_id, folders):
+def test_undo_bootstrap_keeps_a_term_that_no_bootstrap_wrote(tmp_path, node_id, folders):
     """The member may have voted in it, or has lost its log."""
     write_identity(tmp_path, Identity(node_id, "127.0.0.1:1", 0))
     (tmp_path / "metadata1").write_bytes(FIRST_TERM)

@@ -59,7 +59,7 @@ def test_entries_that_the_copy_lacks_are_kept(own, index):
     assert terms(own) == {entry: term for entry, term in expected.items() if entry > index}
 
 
-def test_committed_entries_are_those_of_the_copy(own):
+def test_committed_entries_are_taken_from_the_copy(own):
     """The member's own may be damaged, or differ under the same number and term."""
     copy = member(own / "copy", 2, 3, [1, 1, 1, 2, 2])
     (closed,) = closed_segments(own)
@@ -78,7 +78,7 @@ def test_an_uncommitted_entry_of_the_copy_replaces_nothing(own):
     assert terms(own)[8] == 2
 
 
-def test_a_copy_that_does_not_reach_the_log_is_refused(own):
+def test_copy_that_would_leave_a_gap_before_the_log_is_refused(own):
     assert not install_copy(own, member(own / "copy", 1, 2, [1]), 1, is_damaged=True)
     assert (Base(own).checkpoint.index, Base(own).last_entry) == (4, 8)
 
@@ -96,7 +96,7 @@ def test_a_member_with_a_damaged_checkpoint_record_keeps_its_later_entries(own, 
     )
 
 
-def test_no_copy_replaces_a_damaged_checkpoint_record_that_alone_numbers_the_log(own):
+def test_damaged_checkpoint_record_without_closed_segments_starts_no_resync(own):
     (own / "base" / "mark").write_bytes(b"damage")
     closed_segments(own)[0].path.unlink()
     assert resync_for_bad_record(own) is None

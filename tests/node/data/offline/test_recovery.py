@@ -79,7 +79,7 @@ def backups(directory):
     return sorted(directory.parent.glob(f"{directory.name}.backup-*"))
 
 
-def test_a_sole_survivor_goes_on_and_others_join_it(lost, recover, eventually):
+def test_recovered_sole_survivor_serves_and_others_join_it(lost, recover, eventually):
     """Two machines are destroyed; the third has an older copy."""
     for number in (0, 1):
         shutil.rmtree(lost.directories[number])
@@ -95,7 +95,7 @@ def test_a_sole_survivor_goes_on_and_others_join_it(lost, recover, eventually):
     assert len(backups(lost.directories[2])) == 1
 
 
-def test_all_are_started_as_always_the_survivor_last(lost, recover, eventually):
+def test_empty_members_wait_for_the_recovered_survivor_and_join_it(lost, recover, eventually):
     """The others wait for it, and found nothing."""
     for number in (0, 1):
         shutil.rmtree(lost.directories[number])
@@ -113,7 +113,7 @@ def test_all_are_started_as_always_the_survivor_last(lost, recover, eventually):
     assert read(lost.apps[0]) == ["early"]
 
 
-def test_a_damaged_log(lost, recover):
+def test_damaged_log_is_recovered_only_with_drop_damaged(lost, recover):
     """A power cut took the end of a file, and the others are gone."""
     directory = lost.directories[1]
     segment = max(directory.glob("0*-*"))
@@ -140,7 +140,7 @@ def test_a_log_that_is_damaged_from_its_start_on_is_refused(lost, recover):
 
 
 @pytest.mark.parametrize("pattern", ["0*-*", "base/0"])
-def test_damage_to_what_is_there_twice(make_node, recover, pattern):
+def test_recovery_loses_no_rows_that_are_in_both_log_and_database_file(make_node, recover, pattern):
     """After a restart, the log and the databases' files have the same rows."""
     with make_node() as member:
         member.open_db("library")
@@ -211,7 +211,7 @@ def test_an_intact_directory_is_chosen_over_a_damaged_one(twins, pattern):
 
 
 @pytest.mark.parametrize("flag", ["is_withheld", "is_undecided"])
-def test_a_directory_that_differs_is_the_second_choice(twins, flag):
+def test_recovery_prefers_a_directory_that_has_not_diverged(twins, flag):
     lines = []
     write_copy_status(twins[0], CopyStatus("it differs", **{flag: True}))
     with Recovery(twins, lines.append) as recovery:
@@ -219,7 +219,7 @@ def test_a_directory_that_differs_is_the_second_choice(twins, flag):
     assert "its copy differed" in lines[0]
 
 
-def test_the_suspect_of_a_dispute_is_the_second_choice(twins):
+def test_recovery_prefers_the_directory_that_is_not_suspect_in_a_dispute(twins):
     for each in twins:
         write_copy_status(
             each, CopyStatus("they differ", is_undecided=True, is_suspect=each == twins[0])
@@ -251,7 +251,7 @@ def library(alone, tmp_path):
     return shutil.copytree(alone / "stopped", tmp_path / "member")
 
 
-def test_a_log_without_metadata(library, make_node, recover):
+def test_log_without_metadata_prevents_the_start_but_can_be_recovered(library, make_node, recover):
     """The member does not begin anew over its data, and can be recovered."""
     for name in ("metadata1", "metadata2"):
         (library / name).unlink()
@@ -264,7 +264,7 @@ def test_a_log_without_metadata(library, make_node, recover):
             assert again.query("SELECT title FROM book") == [{"title": "kept"}]
 
 
-def test_a_file_that_the_user_may_not_read(library, make_node):
+def test_unreadable_file_fails_the_start_with_a_chown_hint(library, make_node):
     """Root reads all files, unless it gives that right away."""
     segment = max(library.glob("0*-*"))
     segment.chmod(0)
@@ -274,7 +274,7 @@ def test_a_file_that_the_user_may_not_read(library, make_node):
     assert "chown" in caught.value.hint
 
 
-def test_no_space_for_a_copy(library):
+def test_recovery_changes_nothing_without_space_for_its_backup(library):
     before = sorted(library.iterdir())
     command = ["prlimit", "--fsize=1000", sys.executable, "-m", "dqlite_node", "recover", library]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -282,7 +282,7 @@ def test_no_space_for_a_copy(library):
     assert (sorted(library.iterdir()), backups(library)) == (before, [])
 
 
-def test_the_volume_of_a_container(library, make_node):
+def test_backup_goes_inside_the_directory_if_the_parent_is_read_only(library, make_node):
     """Its user may write in it, but not beside it."""
     (library / "lost+found").mkdir(mode=0)
     before = content(library)
@@ -299,7 +299,7 @@ def test_the_volume_of_a_container(library, make_node):
 
 
 @pytest.mark.root
-def test_root_leaves_the_files_to_their_owner(lost, recover):
+def test_recovery_as_root_preserves_file_ownership(lost, recover):
     directory = lost.directories[0]
     for path in (directory, *directory.iterdir()):
         os.chown(path, 65534, 65534)
@@ -309,7 +309,7 @@ def test_root_leaves_the_files_to_their_owner(lost, recover):
 
 
 @pytest.mark.parametrize("order", [[1, 2], [2, 1]])
-def test_the_newest_of_several_goes_on(lost, recover, order):
+def test_recovery_keeps_the_newest_directory_and_moves_the_other_aside(lost, recover, order):
     """Machine 0 is destroyed; the others have the newest log and an older one."""
     done = recover(*[lost.directories[number] for number in order])
     assert done.exit_code == 0, done.stderr
@@ -318,7 +318,7 @@ def test_the_newest_of_several_goes_on(lost, recover, order):
     assert len(backups(lost.directories[1])) == 1
 
 
-def test_the_others_join_the_newest(lost, recover):
+def test_other_members_join_the_recovered_member_and_get_its_rows(lost, recover):
     assert recover(lost.directories[2], lost.directories[1]).exit_code == 0
     survivor = lost.start([1], cluster=[])[0]
     assert read(survivor) == ["early", "late"]
@@ -326,14 +326,14 @@ def test_the_others_join_the_newest(lost, recover):
     assert read(lost.apps[2]) == ["early", "late"]
 
 
-def test_a_backup_is_what_was_there(lost, recover):
+def test_recovery_backs_up_the_directory_unchanged(lost, recover):
     before = content(lost.directories[1])
     assert recover(lost.directories[1]).exit_code == 0
     (backup,) = backups(lost.directories[1])
     assert content(backup) == before
 
 
-def test_all_is_on_disk_when_it_ends(library, monkeypatch):
+def test_recovery_fsyncs_its_backup_and_its_changes(library, monkeypatch):
     """The backup, too, and the metadata that it has written in place of the lost one."""
     for path in library.glob("metadata*"):
         path.unlink()
@@ -344,7 +344,7 @@ def test_all_is_on_disk_when_it_ends(library, monkeypatch):
     assert not synced.lacking(library, *library.glob("[!0]*"))  # libdqlite syncs its segments
 
 
-def test_a_kill_leaves_no_half_backup(library, recover):
+def test_recovery_removes_an_unfinished_backup(library, recover):
     """Its name says that it is not whole, and the next run removes it."""
     half = library.with_name(f"{library.name}.backup-unfinished")
     half.mkdir()
@@ -355,7 +355,7 @@ def test_a_kill_leaves_no_half_backup(library, recover):
     assert (backup != half, content(backup)) == (True, before)
 
 
-def test_a_second_run_finds_the_same_term(lost, monkeypatch):
+def test_interrupted_recovery_chooses_the_same_directory_and_term_again(lost, monkeypatch):
     """The entry of the first has term 1, which made a longer log of an older term the newest."""
     directories = lost.directories[1:]
     with Recovery(directories, print) as run:
@@ -369,7 +369,7 @@ def test_a_second_run_finds_the_same_term(lost, monkeypatch):
     assert (second.directory, second.last) == (first.directory, (term, index + 1))
 
 
-def test_a_rehearsal_changes_nothing(lost, recover):
+def test_dry_run_changes_nothing(lost, recover):
     before = [content(directory) for directory in lost.directories]
     done = recover(
         "--dry-run", *lost.directories, "--newest", lost.directories[0], "--address", "host:9"
@@ -381,7 +381,7 @@ def test_a_rehearsal_changes_nothing(lost, recover):
 
 
 @pytest.mark.parametrize("running", [0, 2])
-def test_it_is_refused_while_any_member_runs(lost, recover, running):
+def test_recovery_is_refused_while_any_member_runs(lost, recover, running):
     """A member that runs is found by its directory, or by its address."""
     lost.make(running).start()
     done = recover(lost.directories[0], "--newest", lost.directories[0])
@@ -389,13 +389,13 @@ def test_it_is_refused_while_any_member_runs(lost, recover, running):
     assert not any(map(backups, lost.directories))
 
 
-def test_an_address_that_is_somebody_elses_now(lost, recover, tmp_path):
+def test_recovery_needs_the_gone_flag_if_another_node_has_a_peers_address(lost, recover, tmp_path):
     with Node(lost.addresses[1], tmp_path / "else", 1):
         assert recover(lost.directories[0]).exit_code == 1
         assert recover(lost.directories[0], "--gone", lost.addresses[1]).exit_code == 0
 
 
-def test_another_address(lost, recover, hosts, eventually):
+def test_recovery_can_move_the_cluster_to_new_addresses(lost, recover, hosts, eventually):
     """All machines have moved: the newest goes on at its new address and the others join."""
     done = recover(lost.directories[1], "--address", (new := hosts(3)).addresses[0])
     assert done.exit_code == 0, done.stderr
@@ -406,7 +406,7 @@ def test_another_address(lost, recover, hosts, eventually):
     assert read(new.apps[2]) == ["early", "late"]
 
 
-def test_one_member_moves(hosts, eventually):
+def test_member_moves_to_a_new_address_by_removal_and_rejoin(hosts, eventually):
     """The cluster has its majority: the member is removed and joins at its new address."""
     four = hosts(4)
     four.start([0, 1, 2], cluster=four.addresses[:3])
@@ -420,7 +420,7 @@ def test_one_member_moves(hosts, eventually):
     assert read(four.apps[3]) == ["kept"]
 
 
-def test_what_is_no_members_directory(tmp_path, recover):
+def test_recovery_refuses_invalid_directories_and_arguments(tmp_path, recover):
     (tmp_path / "empty").mkdir()
     for arguments in (
         [tmp_path / "empty"],
