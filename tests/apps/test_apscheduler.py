@@ -74,7 +74,7 @@ def test_a_job_runs_in_a_later_scheduler(make_scheduler):
     assert make_scheduler().get_jobs() == []
 
 
-def test_a_repeated_job(make_scheduler):
+def test_interval_job_runs_repeatedly_and_can_be_removed(make_scheduler):
     scheduler = make_scheduler()
     scheduler.add_job(JOB, "interval", ["tick"], seconds=0.05, id="tick")
     assert [jobs.done.get(timeout=60)[0] for _ in range(3)] == ["tick"] * 3
@@ -82,7 +82,7 @@ def test_a_repeated_job(make_scheduler):
     assert scheduler.get_jobs() == []
 
 
-def test_jobs_are_changed(make_scheduler):
+def test_modified_and_paused_jobs_are_persisted(make_scheduler):
     scheduler = make_scheduler()
     job = scheduler.add_job(JOB, "date", ["old"], run_date=FAR, id="far")
     job.modify(args=("new",), name="renamed")
@@ -93,7 +93,7 @@ def test_jobs_are_changed(make_scheduler):
     assert make_scheduler().get_job("far").next_run_time == FAR
 
 
-def test_an_id_is_taken_once(make_scheduler):
+def test_duplicate_job_id_is_refused_unless_replacing(make_scheduler):
     scheduler, other = make_scheduler(), make_scheduler()
     scheduler.add_job(JOB, "date", ["first"], run_date=FAR, id="far")
     conflict = importlib.import_module("apscheduler.jobstores.base").ConflictingIdError

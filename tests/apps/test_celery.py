@@ -51,7 +51,7 @@ def delay(app, name, *arguments):
     return app.signature(name, arguments).delay()
 
 
-def test_results(app, make_app):
+def test_task_results_are_stored_and_readable_by_another_app(app, make_app):
     result = delay(app, "add", 2, 3)
     assert result.get(**WAIT) == 5
     asked = make_app().AsyncResult(result.id)
@@ -64,7 +64,7 @@ def test_results(app, make_app):
     assert make_app().AsyncResult("unknown").state == "PENDING"
 
 
-def test_errors(app, make_app):
+def test_task_failure_is_stored_with_its_exception_and_traceback(app, make_app):
     result = delay(app, "fail", "no such thing")
     with pytest.raises(LookupError, match="no such thing"):
         result.get(**WAIT)
@@ -74,7 +74,7 @@ def test_errors(app, make_app):
     assert "in fail" in asked.traceback
 
 
-def test_groups_and_chords(app, make_app):
+def test_groups_and_chords_return_their_results(app, make_app):
     canvas = importlib.import_module("celery").group
     parts = canvas([app.signature("add", (n, n)) for n in range(10)])
     group = parts.apply_async()
@@ -86,7 +86,7 @@ def test_groups_and_chords(app, make_app):
     assert (parts | app.signature("total")).delay().get(**WAIT) == 90
 
 
-def test_a_state_of_ones_own_and_forgetting(app):
+def test_custom_task_state_is_stored_and_can_be_forgotten(app):
     result = delay(app, "hold")
     delay(app, "add", 1, 1).get(**WAIT)
     assert (result.state, result.info) == ("PROGRESS", {"done": 3})
@@ -103,7 +103,7 @@ def test_old_results_are_removed(app, make_app):
     assert make_app().AsyncResult(result.id).state == "PENDING"
 
 
-def test_without_a_worker(make_app):
+def test_eager_task_stores_its_result_without_a_worker(make_app):
     eager = make_app(task_always_eager=True, task_store_eager_result=True)
     result = delay(eager, "add", 20, 22)
     assert make_app().AsyncResult(result.id).get(**WAIT) == 42
@@ -145,7 +145,7 @@ def ended(process):
 @pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("scheme", ["dqlite"], indirect=True)
-def test_nothing_but_the_cluster(run):
+def test_cluster_works_as_both_broker_and_result_backend(run):
     assert ended(run(PROGRAM, "0")) == "0\n"
     worker = run("celery", "-A", PROGRAM, "worker", *QUIET)
     senders = [run(PROGRAM, "10") for _ in range(2)]

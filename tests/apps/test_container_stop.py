@@ -69,14 +69,14 @@ def check_end(shop, container):
     ],
     ids=["gunicorn", "gunicorn --preload", "uvicorn", "uvicorn's workers", "UvicornWorker"],
 )
-def test_a_web_server(shop, line):
+def test_stopping_a_web_server_container_archives_all_confirmed_rows(shop, line):
     container = shop.start(line, OWN_PROCESSES)
     wait_for_workers(shop, 1 if line.startswith(UVICORN) else 2)
     stop_and_check(shop, container)
 
 
 @pytest.mark.release
-def test_a_reload_keeps_the_member_in_spite_of_the_hook(shop):
+def test_gunicorn_reload_keeps_the_member_running_despite_the_stop_hook(shop):
     container = shop.start(f"{ASGI_WORKERS} --config stop_hook.py", OWN_PROCESSES)
     wait_for_workers(shop, 2)
     members = shop.members()
@@ -86,7 +86,7 @@ def test_a_reload_keeps_the_member_in_spite_of_the_hook(shop):
     stop_and_check(shop, container)
 
 
-def test_a_process_of_docker_exec_does_not_hide_the_end(shop):
+def test_stop_archives_all_rows_even_with_a_docker_exec_process_running(shop):
     container = shop.start(GUNICORN.replace("-w 2", "-w 1"), OWN_PROCESSES)
     wait_for_workers(shop, 1)
     enter = ("nsenter", f"--target={main_process(container)}", "--pid", "--mount", "--wd")
@@ -96,7 +96,7 @@ def test_a_process_of_docker_exec_does_not_hide_the_end(shop):
 
 
 @pytest.mark.parametrize("is_private", [False, True])
-def test_a_script_whose_pool_alone_connects(shop, is_private):
+def test_exit_archives_all_rows_if_only_multiprocessing_workers_connected(shop, is_private):
     if is_private:
         shop.environment.update(ADDRESS="", CLUSTER="")
     script = """
@@ -112,7 +112,7 @@ dqlite_node.App("data").close()
 
 
 @pytest.mark.parametrize("module", ["late_tasks", pytest.param("tasks", marks=pytest.mark.release)])
-def test_celery(shop, module):
+def test_stopping_a_celery_container_archives_all_confirmed_rows(shop, module):
     container = shop.start(CELERY.format(module), OWN_PROCESSES)
     for count in (1, 2):
         shop.run("celery --app late_tasks call hit")
@@ -120,7 +120,7 @@ def test_celery(shop, module):
     stop_and_check(shop, container)
 
 
-def test_a_script_whose_app_python_has_freed(shop):
+def test_exit_archives_all_rows_after_the_app_was_garbage_collected(shop):
     shop.environment["HOSTING"] = "app"
     script = "import db, gc; [db.hit(db.engine(db.member())) for _ in range(3)]; gc.collect()"
     check_end(shop, shop.start(f"python -c '{script}'", OWN_PROCESSES))

@@ -67,7 +67,7 @@ def project(tmp_path):
     return run
 
 
-def test_an_unchanged_project(project):
+def test_unmodified_django_project_keeps_working_through_a_failover(project):
     project("manage.py", "migrate", check=True)
     user = ("--username", "ann", "--email", "ann@example.com")
     project("manage.py", "createsuperuser", "--noinput", *user, check=True)
@@ -88,7 +88,7 @@ def test_an_unchanged_project(project):
         assert program.returncode == 0
 
 
-def test_a_new_database(project):
+def test_django_migrates_and_bulk_inserts_on_a_new_database(project):
     """Django 6 asks the connection for its limits, and the module for SQLite's version."""
     with LocalCluster(1, functions=["django"]) as cluster:
         link = f"--link=db.sqlite3=dqlite://{cluster.addresses[0]}/shop"

@@ -29,7 +29,7 @@ def add(client, *heroes):
     return answer.json()
 
 
-def test_what_is_posted_is_read(client):
+def test_posted_objects_can_be_read_back(client):
     team = client.post("/teams", json={"name": "Avengers"}).json()
     hulk, thor = add(
         client,
@@ -45,7 +45,7 @@ def test_what_is_posted_is_read(client):
     assert client.get("/heroes/999").status_code == 404
 
 
-def test_changes_are_kept(client):
+def test_updates_and_deletes_are_persisted(client):
     team = client.post("/teams", json={"name": "Avengers"}).json()
     (hulk,) = add(client, {"name": "Hulk", "active": False, "team_id": team})
     assert client.get(f"/teams/{team}").json() == {"active": 0, "total": 1}
@@ -65,7 +65,7 @@ def test_a_constraint_fails_the_whole_request(client):
     assert [hero["name"] for hero in client.get("/heroes").json()] == ["Hulk"]
 
 
-def test_requests_at_the_same_time(client):
+def test_concurrent_requests_store_all_rows(client):
     with ThreadPoolExecutor(8) as clients:
         list(clients.map(lambda n: add(client, {"name": f"hero {n:02}"}), range(40)))
         pages = list(

@@ -39,7 +39,7 @@ def post(client, *titles, author="Lem"):
     return client.post("/posts", json={"author": author, "titles": titles})
 
 
-def test_what_is_posted_is_shown(client):
+def test_posts_can_be_created_read_and_deleted(client):
     first, second = post(client, "Eden", "Solaris").json["ids"]
     assert client.get(f"/posts/{second}").json == {
         "title": "Solaris",
@@ -50,7 +50,7 @@ def test_what_is_posted_is_shown(client):
     assert client.get(f"/posts/{first}").status_code == 404
 
 
-def test_pages(client):
+def test_pagination_returns_the_right_pages_and_total(client):
     post(client, "Eden", "Solaris", "Fiasco")
     assert client.get("/posts").json == {"titles": ["Fiasco", "Solaris"], "pages": 2, "total": 3}
     assert client.get("/posts?page=2").json["titles"] == ["Eden"]
@@ -63,7 +63,7 @@ def test_a_failed_request_leaves_nothing(client):
     assert post(client, "Ubik", author="Dick").status_code == 201
 
 
-def test_two_databases(client, app, blog, make_url, database):
+def test_second_bind_keeps_its_tables_in_a_separate_database(client, app, blog, make_url, database):
     post(client, "Eden")
     client.get("/posts/1")
     client.get("/posts")
@@ -85,7 +85,7 @@ def test_queries_are_recorded(client, app, blog):
         assert [query.statement.partition(" ")[0] for query in queries] == ["SELECT"]
 
 
-def test_work_that_is_run_again(app, blog):
+def test_run_transaction_retries_with_a_fresh_session_and_stores_only_the_retry(app, blog):
     attempts = []
 
     def work(session):

@@ -59,7 +59,7 @@ def test_two_processes_share_a_study(optuna, storage, url):
     assert study.best_trial.number == best.number
 
 
-def test_what_a_study_holds(optuna, storage):
+def test_study_attributes_and_trials_round_trip(optuna, storage):
     study = optuna.create_study(study_name="one", storage=storage, directions=["minimize"] * 2)
     study.set_user_attr("note", {"a": [1, None]})
     study.enqueue_trial({"x": 1.5})

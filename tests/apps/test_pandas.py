@@ -53,7 +53,7 @@ def file_engine(tmp_path):
     engine.dispose()
 
 
-def test_a_frame_comes_back_as_from_a_file(pandas, frame, made_engine, file_engine):
+def test_dataframe_round_trips_as_with_a_sqlite_engine(pandas, frame, made_engine, file_engine):
     found = []
     for each in (made_engine, file_engine):
         assert frame.to_sql("frames", each, index=False) == 3
@@ -63,18 +63,18 @@ def test_a_frame_comes_back_as_from_a_file(pandas, frame, made_engine, file_engi
     assert list(found[0]["maybe"]) == [True, None, False]
 
 
-def test_all_rows_are_counted(pandas, made_engine):
+def test_to_sql_returns_the_full_row_count(pandas, made_engine):
     many = pandas.DataFrame({"n": range(5000)})
     assert many.to_sql("many", made_engine, index=False) == 5000
 
 
-def test_nothing_but_a_url(pandas, frame, url):
+def test_to_sql_and_read_sql_accept_a_url_string(pandas, frame, url):
     assert frame.to_sql("frames", url, index=False) == 3
     assert len(pandas.read_sql("SELECT name FROM frames WHERE number < 3", url)) == 2
     assert pandas.read_sql_table("frames", url, columns=["share"])["share"][0] == 0.5
 
 
-def test_chunks(pandas, made_engine):
+def test_chunked_writes_and_reads_keep_all_rows(pandas, made_engine):
     frame = pandas.DataFrame({"n": range(5000)})
     frame.to_sql("numbers", made_engine, index_label="i", chunksize=700)
     frame.to_sql("numbers", made_engine, index_label="i", method="multi", if_exists="append")
@@ -96,11 +96,11 @@ def check_a_table_that_exists(pandas, frame, target, mode, count):
 
 
 @pytest.mark.parametrize(("mode", "count"), MODES)
-def test_a_table_that_exists(pandas, frame, made_engine, mode, count):
+def test_to_sql_honours_if_exists(pandas, frame, made_engine, mode, count):
     check_a_table_that_exists(pandas, frame, made_engine, mode, count)
 
 
-def test_in_a_transaction_of_the_caller(pandas, frame, made_engine):
+def test_to_sql_joins_the_callers_transaction(pandas, frame, made_engine):
     with made_engine.connect() as connection:
         connection.begin()
         frame.to_sql("frames", connection, index=False)
@@ -112,7 +112,7 @@ def test_in_a_transaction_of_the_caller(pandas, frame, made_engine):
     assert len(pandas.read_sql_table("frames", made_engine)) == 3
 
 
-def test_statements_parameters_and_types(pandas, frame, made_engine):
+def test_parameters_and_dtypes_work_with_sqlalchemy_statements(pandas, frame, made_engine):
     frame.to_sql(
         "frames", made_engine, dtype={"number": sa.BigInteger(), "share": sa.Numeric(9, 2)}
     )
@@ -141,7 +141,9 @@ def theirs():
 
 @pytest.mark.filterwarnings("ignore:pandas only supports SQLAlchemy connectable:UserWarning")
 class TestWithoutSqlalchemy:
-    def test_a_frame_goes_and_comes_as_with_sqlite3(self, pandas, frame, connection, theirs):
+    def test_dataframe_round_trips_as_with_a_sqlite3_connection(
+        self, pandas, frame, connection, theirs
+    ):
         found = []
         for each in (connection, theirs):
             assert frame.to_sql("frames", each, index=False) == 3
@@ -152,7 +154,7 @@ class TestWithoutSqlalchemy:
             theirs.execute("SELECT sql FROM sqlite_schema").fetchone()
         )
 
-    def test_chunks(self, pandas, connection):
+    def test_chunked_writes_and_reads_keep_all_rows(self, pandas, connection):
         frame = pandas.DataFrame({"n": range(1000)})
         assert frame.to_sql("numbers", connection, index=False, chunksize=300) == 1000
         chunks = list(pandas.read_sql_query("SELECT n FROM numbers", connection, chunksize=400))
@@ -160,15 +162,17 @@ class TestWithoutSqlalchemy:
         assert pandas.concat(chunks)["n"].sum() == 499500
 
     @pytest.mark.parametrize(("mode", "count"), MODES)
-    def test_a_table_that_exists(self, pandas, frame, connection, mode, count):
+    def test_to_sql_honours_if_exists(self, pandas, frame, connection, mode, count):
         check_a_table_that_exists(pandas, frame, connection, mode, count)
 
-    def test_others_see_the_frame(self, frame, connection, single, database):
+    def test_to_sql_commits_so_that_other_connections_see_the_rows(
+        self, frame, connection, single, database
+    ):
         frame.to_sql("frames", connection)
         with closing(connect(single.addresses, database)) as other:
             assert other.execute("SELECT count(*) FROM frames").fetchone() == (3,)
 
-    def test_parameters_index_and_types(self, pandas, frame, connection):
+    def test_read_sql_query_applies_params_index_col_and_dtype(self, pandas, frame, connection):
         frame.to_sql("frames", connection, index_label="i", method="multi")
         found = pandas.read_sql_query(
             "SELECT i, share FROM frames WHERE number >= ?",
@@ -185,7 +189,7 @@ class TestWithoutSqlalchemy:
         found = pandas.read_sql_query("SELECT * FROM frames WHERE 0", connection)
         assert list(found.columns) == list(frame.columns)
 
-    def test_pandas_own_scalars_as_parameters(self, pandas, connection):
+    def test_timestamp_and_nat_are_accepted_as_parameters(self, pandas, connection):
         row = connection.execute("SELECT ?, ?", (pandas.Timestamp("2026-11-24 10:00"), pandas.NaT))
         assert row.fetchone() == ("2026-11-24 10:00:00", None)
 

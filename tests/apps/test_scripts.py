@@ -71,7 +71,7 @@ def run(shop, script):
     assert process.returncode == (0 if script.life is None else -signal.SIGKILL), script
 
 
-def test_scripts_come_and_go(tmp_path, capsys):
+def test_randomly_killed_scripts_share_one_member_and_lose_no_confirmed_rows(tmp_path, capsys):
     print(f"SEED={SEED}")
     members, scripts = set(), []
 

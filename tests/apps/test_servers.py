@@ -264,7 +264,7 @@ CHOSEN = list(product(WAYS, ("app", "url"))) if ALL_WAYS else BY_DEFAULT
 
 
 @pytest.mark.parametrize(("way", "hosting"), CHOSEN)
-def test_a_service_hosts_its_member(tmp_path, way, hosting):
+def test_each_server_setup_runs_an_embedded_member_and_stops_it_cleanly(tmp_path, way, hosting):
     variables = {"DJANGO_SETTINGS_MODULE": "website.settings", "C_FORCE_ROOT": "1"}
     with closing(Deployment(tmp_path / "shop", HOSTING=hosting, **variables)) as shop:
         if hosting == "app":

@@ -86,11 +86,11 @@ def assert_same_schema(copy, dialect):
     assert "named" in {each.name for each in copy.tables["shelf"].constraints}
 
 
-def test_tables(generate, made_engine):
+def test_generated_tables_match_the_schema(generate, made_engine):
     assert_same_schema(generate("tables").metadata, made_engine.dialect)
 
 
-def test_models_work(generate, made_engine):
+def test_generated_models_match_the_schema_and_store_rows(generate, made_engine):
     made = generate("declarative")
     assert_same_schema(made.Base.metadata, made_engine.dialect)
     with Session(made_engine) as session:

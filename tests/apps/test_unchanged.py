@@ -50,7 +50,7 @@ def start(cluster, tmp_path):
     return start
 
 
-def test_a_task_queue(cluster, start):
+def test_unmodified_huey_keeps_running_tasks_through_a_failover(cluster, start):
     """Huey's consumer runs the tasks, which another process adds and waits for."""
     need("huey", "huey")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 1}
@@ -65,7 +65,7 @@ def test_a_task_queue(cluster, start):
             assert program.stdout.readline() == f"letter {number}\n"
 
 
-def test_a_web_application(cluster, start):
+def test_unmodified_sqlite_web_keeps_inserting_through_a_failover(cluster, start):
     """sqlite-web, on Flask and Peewee: tables and rows are made in its pages."""
     need("sqlite_web", "sqlite-web")
 

@@ -20,7 +20,7 @@ def run(*words):
     return done.output
 
 
-def test_requests_are_counted_as_in_a_bucket(tmp_path):
+def test_folder_archive_requests_are_counted_like_object_store_requests(tmp_path):
     store, record = FolderStore(tmp_path), tmp_path / "record"
     (tmp_path / "a").mkdir()
     for number in range(1000):
@@ -34,13 +34,13 @@ def test_requests_are_counted_as_in_a_bucket(tmp_path):
         assert archive_requests.take(record).total() == 2 + 2
 
 
-def test_a_week_continues_the_line_through_both_sizes():
+def test_figures_for_a_week_are_extrapolated_linearly_from_two_sizes():
     young = age.Age(age.WEEK // 4, 110, 1100, 0, 0.0, None, None, None)
     old = age.Age(age.WEEK // 2, 120, 1200, 0, 0.5, None, None, None)
     assert age.extrapolate(young, old, 2.0) == (140, 1400, 2.5 * age.WEEK)
 
 
-def test_each_commit_gets_a_segment_until_they_are_merged():
+def test_benchmark_shows_that_archive_segments_are_merged_as_they_accumulate():
     output = run("--segments", "500", "2500", "--seconds", "2", "--updates")
     (files,) = re.findall(r"\| files \| ([\d,]+) \| ([\d,]+) \|", output)
     young, old = (int(each.replace(",", "")) for each in files)

@@ -93,7 +93,7 @@ def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
 
 
 @pytest.mark.programs
-def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
+def test_quick_run_measures_raw_clients_and_both_drivers(tmp_path: Path) -> None:
     out = tmp_path / "figures.json"
     where = ["--directory", str(tmp_path), "--disk", str(tmp_path), "--json", str(out)]
     options = ["--quick", "--no-peers", "--rounds", "1", "--case", "insert-1-tmpfs", *where]
@@ -168,7 +168,7 @@ def test_commits_are_counted_on_emulated_disks_which_are_then_removed(tmp_path: 
     assert list(tmp_path.iterdir()) == [out]
 
 
-def test_rows_that_need_root_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cases_that_need_root_report_it_when_run_without(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(emulation.os, "geteuid", lambda: 1000)
     keys = ["commits-plain-flush", "writers-orm-slow-1"]
     done = CliRunner().invoke(main, [f"--case={key}" for key in keys])
@@ -176,17 +176,17 @@ def test_rows_that_need_root_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(f"{key}: its emulated disk needs root" in done.output for key in keys)
 
 
-def test_a_baseline_has_to_be_built(tmp_path: Path) -> None:
+def test_unbuilt_baseline_checkout_is_refused(tmp_path: Path) -> None:
     done = CliRunner().invoke(main, ["--case=modelled-queue", f"--baseline={tmp_path}"])
     assert (done.exit_code, "is not built" in done.output) == (2, True)
 
 
-def test_a_baseline_is_compared_with_both_other_sides() -> None:
+def test_baseline_table_compares_current_code_baseline_and_postgresql() -> None:
     _, [row] = baseline.tables(report())["baseline"]
     assert row[1:] == ["200", "100", "2.00", "2.00 to 2.00", "0.50, 0.25", "5.0, 10.0", "0.25"]
 
 
-def test_a_saved_run_gives_a_page_the_costs_of_one_commit(tmp_path: Path) -> None:
+def test_commit_costs_table_is_written_from_saved_json(tmp_path: Path) -> None:
     """A job takes two commits."""
     saved = tmp_path / "figures.json"
     saved.write_text(json.dumps({**report(), "modelled": {}}))
@@ -198,7 +198,7 @@ def test_a_saved_run_gives_a_page_the_costs_of_one_commit(tmp_path: Path) -> Non
     assert "baseline" not in path.read_text(encoding="utf-8")
 
 
-def test_the_cells_that_are_compared_with_postgresql() -> None:
+def test_writers_group_has_32_cases_that_compare_with_postgresql() -> None:
     compared = [
         cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
     ]
@@ -251,7 +251,7 @@ def test_an_unknown_case_is_refused() -> None:
     assert (done.exit_code, "--list" in done.output) == (2, True)
 
 
-def test_keys_are_unique_and_every_turn_has_its_contestant() -> None:
+def test_case_keys_are_unique_and_cases_use_exactly_the_known_contestants() -> None:
     assert len({each.key for each in cases.CASES}) == len(cases.CASES)
     taking_part = {turn.contestant for each in cases.CASES for turn in each.turns}
     taking_part.update(*(cell.contestants for cell in writers.CELLS))
@@ -260,7 +260,7 @@ def test_keys_are_unique_and_every_turn_has_its_contestant() -> None:
     assert all(len({turn.label for turn in each.turns}) == len(each.turns) for each in cases.CASES)
 
 
-def test_goals_name_cases_and_contestants_that_there_are() -> None:
+def test_goals_refer_only_to_existing_cases_and_contestants() -> None:
     there = {(each.key, turn.label) for each in cases.CASES for turn in each.turns}
     named = {
         (figure.case, figure.contestant)
@@ -281,7 +281,9 @@ def test_goals_name_cases_and_contestants_that_there_are() -> None:
         ({**REPLY, "clients": [0.3]}, "calls/s", [0.0005]),
     ],
 )
-def test_a_reply_becomes_samples(reply: worlds.Reply, unit: str, expected: list[float]) -> None:
+def test_worker_reply_is_converted_to_timing_samples(
+    reply: worlds.Reply, unit: str, expected: list[float]
+) -> None:
     assert figures.samples(reply, unit) == expected
 
 
@@ -294,7 +296,7 @@ def test_medians_are_over_all_rounds() -> None:
 
 
 @pytest.mark.parametrize(("ours", "met"), [(2.4e-6, True), (2.6e-6, False)])
-def test_a_goal_is_met_or_not(ours: float, met: bool) -> None:
+def test_goal_is_met_only_if_the_measured_ratio_is_within_its_limit(ours: float, met: bool) -> None:
     by_goal = {each["goal"]: each for each in report(ours)["goals"]}
     found = by_goal["SELECT 1: driver to raw Python, CPUs free"]
     assert (found["measured"], found["met"]) == (pytest.approx(ours / 2e-6), met)
@@ -319,7 +321,7 @@ def test_a_goal_without_its_contestants_stays_in_the_table() -> None:
     assert any(each["measured"] is None and each["met"] is None for each in found)
 
 
-def test_a_page_gets_the_tables_between_its_marks(tmp_path: Path) -> None:
+def test_page_update_replaces_only_the_text_between_markers(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text("a\n<!-- run -->\nold\n<!-- end -->\nb\n<!-- cases -->\n<!-- end -->\nc\n")
     page.update(path, report())
@@ -346,7 +348,7 @@ def test_the_pages_call_the_cases_by_their_titles(name: str) -> None:
     assert {row.split(" | ")[0][2:] for row in rows} <= {each.title for each in cases.CASES}
 
 
-def test_the_page_in_the_docs_has_the_marks() -> None:
+def test_docs_have_a_marker_for_each_generated_table() -> None:
     pages = ("docs/explanation/performance.md", "benchmarks/README.md")
     text = "".join((ROOT / each).read_text(encoding="utf-8") for each in pages)
     assert all(f"<!-- {name} -->" in text for name in page.tables(report()))

@@ -40,7 +40,7 @@ def client(key, url, is_concurrent):
 @pytest.mark.parametrize(
     ("key", "is_concurrent"), [*((key, False) for key in WORKLOADS), ("tpcc", True)]
 )
-def test_the_tables_have_the_confirmed_work(client):
+def test_workload_stores_exactly_the_operations_that_it_confirmed(client):
     done, stored = client.warm(23), client.audit()["stored"]
     assert len(done["laps"]) == 23
     assert stored == {name: done["confirmed"].get(name, 0) for name in stored}
@@ -58,7 +58,7 @@ def test_the_tables_have_the_confirmed_work(client):
         ("tpcc", "UPDATE orders SET lines = 1; UPDATE stock SET ytd = 1", "4, 6, stock$"),
     ],
 )
-def test_damage_is_noticed(client, url, damage, condition):
+def test_workload_audit_detects_corrupted_data(client, url, damage, condition):
     with closing(dqlite_dbapi.connect(url)) as db:
         db.executescript(damage)
     with pytest.raises(InconsistentError, match=condition):

@@ -40,7 +40,7 @@ def pages() -> dict[Path, str]:
         "dqlite_node.Node.start",
     ],
 )
-def test_the_reference_has_methods(pages, method):
+def test_api_reference_has_an_entry_for_each_key_method(pages, method):
     assert any(f'id="{method}"' in text for text in pages.values())
 
 
@@ -49,7 +49,7 @@ def test_no_page_needs_the_internet(pages):
     assert [page.name for page, text in pages.items() if loaded.search(text)] == []
 
 
-def test_the_search_finds_a_page_by_the_readers_words(pages, tmp_path):
+def test_search_ranks_the_right_page_among_the_first_two(pages, tmp_path):
     questions = {
         "point-in-time": "go-back",
         "how do I add a column": "change-tables",  # little words
@@ -65,7 +65,7 @@ def test_the_search_finds_a_page_by_the_readers_words(pages, tmp_path):
             assert page in [Path(each).stem for each in tab.value(FOUND)[:2]], words
 
 
-def test_tables_fit(pages, tmp_path):
+def test_tables_do_not_overflow_on_wide_or_narrow_screens(pages, tmp_path):
     too_wide = []
     with browser(tmp_path) as tab:
         tab.call("Network.enable")

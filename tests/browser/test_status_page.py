@@ -28,7 +28,9 @@ def tab(tmp_path):
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", WIDTHS)
-def test_the_page_in_a_browser(site, tab, cluster, width, scheme, tmp_path):
+def test_status_page_renders_at_each_width_in_light_and_dark_mode(
+    site, tab, cluster, width, scheme, tmp_path
+):
     until(site, "/readyz", 200)
     tab.look(WIDTHS[width], 900, scheme)
     tab.open(site)

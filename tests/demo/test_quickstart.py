@@ -82,7 +82,7 @@ def start():
 
 
 @pytest.mark.programs
-def test_it_passes_and_leaves_no_process(start):
+def test_quickstart_succeeds_and_leaves_no_process(start):
     demo = start()
     status, output = demo.end()
     assert status == 0, output
@@ -121,7 +121,7 @@ def test_interrupts_leave_no_process(start, number, steps):
     assert demo.processes() == []
 
 
-def test_missing_tzdata_is_explained(tmp_path):
+def test_missing_tzdata_raises_a_quickstart_error(tmp_path):
     with pytest.raises(QuickstartError):
         read_zone_table(tmp_path)
 
@@ -132,7 +132,7 @@ def test_a_system_without_time_zones_uses_the_package(tmp_path, monkeypatch):
     assert "GB" in {country.code for country in read_zone_table()}
 
 
-def test_zone_table_is_read(tmp_path):
+def test_zone_table_is_parsed_into_countries_zones_and_coordinates(tmp_path):
     (tmp_path / "iso3166.tab").write_text("#c\nGB\tBritain (UK)\nAQ\tAntarctica\nZZ\tNone\n")
     (tmp_path / "zone.tab").write_text(
         "#c\nGB\t+513030-0000731\tEurope/London\nAQ\t-6617+11031\tAntarctica/Casey\tCasey\n"

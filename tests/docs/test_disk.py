@@ -18,7 +18,7 @@ MIB = 2**20
 @pytest.mark.parametrize(
     ("data", "kept_log"), [(0, apply.MIN_KEPT), (800 * MIB, 100 * MIB), (2**40, apply.MAX_KEPT)]
 )
-def test_the_budget_has_the_defaults(data: int, kept_log: int) -> None:
+def test_documented_disk_budget_matches_the_member_defaults(data: int, kept_log: int) -> None:
     page: dict = {}
     exec(blocks(PAGE, "python")[0].code, page)  # noqa: S102
     log = 2 * kept_log + 64 * MIB

@@ -11,7 +11,7 @@ from dqlite_dbapi import errors
 PAGE = (Path(__file__).resolve().parents[2] / "docs/reference/errors.md").read_text("utf-8")
 
 
-def test_each_class_has_its_base_and_its_flags() -> None:
+def test_documented_error_classes_match_their_real_bases_and_flags() -> None:
     rows = re.findall(r"^\| `(\w+)` \| `(\w+)` \|(.*?)\|", PAGE, re.M)
     for name, base, flags in rows:
         kind = getattr(dqlite_dbapi, name)
@@ -23,7 +23,7 @@ def test_each_class_has_its_base_and_its_flags() -> None:
     assert {each.__name__ for each in kinds} == {"Error", "DatabaseError", *(r[0] for r in rows)}
 
 
-def test_each_code_has_its_name_and_its_class() -> None:
+def test_documented_error_codes_match_their_real_names_and_classes() -> None:
     rows = re.findall(r"^\| (\d+) \| `(\w+)` \| `(\w+)` \|", PAGE, re.M)
     assert rows
     for code, name, kind in rows:

@@ -39,6 +39,6 @@ def test_each_recipe_transfers_the_money_once(single, database, monkeypatch, los
     assert balances == [(10 * number,) for number in range(1, len(recipes) + 1)]
 
 
-def test_the_table_of_tokens_is_the_one_that_is_used():
+def test_documented_token_table_matches_the_real_ddl():
     (table,) = blocks(DOCS / "explanation" / "exactly-once.md", "sql")
     assert table.code.strip() == DDL

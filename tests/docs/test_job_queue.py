@@ -42,7 +42,7 @@ def end(db, worker):
     wait_until(has_ended)
 
 
-def test_workers_take_turns_and_outlast_failovers(victims, database):
+def test_one_worker_watches_the_queue_and_all_jobs_finish_across_failovers(victims, database):
     def opened():
         options = {"autocommit": True, "timeout": PATIENCE, "busy_timeout": PATIENCE}
         return stack.enter_context(closing(connect(victims.addresses, database, **options)))

@@ -28,7 +28,7 @@ def test_make_accepts_the_commands_of_a_page(page: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["demo", "test"])
-def test_on_a_mac_make_says_what_works_there(target: str, tmp_path: Path) -> None:
+def test_make_fails_on_macos_and_lists_the_alternatives(target: str, tmp_path: Path) -> None:
     (tmp_path / "uname").write_text("#!/bin/sh\necho Darwin\n")
     (tmp_path / "uname").chmod(0o755)
     command = ["make", target, f"VENV={tmp_path}/venv"]

@@ -130,7 +130,7 @@ def test_the_alerts_use_metrics_that_the_reference_lists() -> None:
     assert used <= set(listed)
 
 
-def test_a_session_is_terminated(reader: Reader, dqlite_url: str) -> None:
+def test_documented_command_terminates_a_session(reader: Reader, dqlite_url: str) -> None:
     name = parse_options(dqlite_url).database
     with closing(connect(dqlite_url)) as db, Client(dqlite_url) as client:
         db.execute("BEGIN IMMEDIATE")
@@ -145,7 +145,7 @@ def test_a_session_is_terminated(reader: Reader, dqlite_url: str) -> None:
             db.execute("SELECT * FROM t")
 
 
-def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
+def test_documented_commands_add_and_remove_a_member(tmp_path: Path) -> None:
     patient = {"network_latency_ms": 400}
     with LocalCluster(1, **patient) as cluster, Client(cluster.addresses) as client:
         reader = Reader(cluster.addresses, tmp_path)
@@ -160,7 +160,9 @@ def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
             assert len(client.cluster()) == 1
 
 
-def test_the_nightly_backup(cluster: LocalCluster, database: str, tmp_path: Path) -> None:
+def test_documented_nightly_backup_can_be_restored(
+    cluster: LocalCluster, database: str, tmp_path: Path
+) -> None:
     """The unit's command, as systemd expands it, and the restore of its file."""
     reader = Reader(cluster.addresses, tmp_path)
     with closing(connect(cluster.addresses, database)) as db:
@@ -184,7 +186,9 @@ def test_the_nightly_backup(cluster: LocalCluster, database: str, tmp_path: Path
         ("UPDATE orders SET price = 0", "old.csv"),
     ],
 )
-def test_a_mistake_is_undone(reader: Reader, dqlite_url: str, mistake: str, words: str) -> None:
+def test_documented_restore_undoes_an_accidental_change(
+    reader: Reader, dqlite_url: str, mistake: str, words: str
+) -> None:
     with closing(connect(dqlite_url, autocommit=True)) as db:
         db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY, price REAL)")
         rows = [(number, number / 3 if number else None) for number in range(50)]
@@ -197,7 +201,9 @@ def test_a_mistake_is_undone(reader: Reader, dqlite_url: str, mistake: str, word
         assert db.execute("SELECT * FROM orders").fetchall() == rows
 
 
-def test_the_majority_is_lost(tmp_path: Path, stack: ExitStack) -> None:
+def test_documented_recovery_restores_a_cluster_that_lost_its_quorum(
+    tmp_path: Path, stack: ExitStack
+) -> None:
     machines = Machines(tmp_path, stack)
     hosts, empty = machines.hosts, shown("recovery", "books.old")
     hosts.start()
@@ -224,7 +230,9 @@ def test_the_majority_is_lost(tmp_path: Path, stack: ExitStack) -> None:
     assert all(has_the_book(tmp_path / f"{name}.db") for name in ("lost", "copy", "given-up"))
 
 
-def test_addresses_change(tmp_path: Path, stack: ExitStack) -> None:
+def test_documented_recovery_keeps_the_data_when_addresses_change(
+    tmp_path: Path, stack: ExitStack
+) -> None:
     machines = Machines(tmp_path, stack)
     hosts = machines.hosts
     hosts.start()
@@ -242,7 +250,9 @@ def test_addresses_change(tmp_path: Path, stack: ExitStack) -> None:
     assert has_the_book(hosts.addresses)
 
 
-def test_all_machines_are_lost(tmp_path: Path, stack: ExitStack) -> None:
+def test_documented_restore_rebuilds_a_lost_cluster_from_its_archive(
+    tmp_path: Path, stack: ExitStack
+) -> None:
     (tmp_path / "archive").mkdir()
     machines = Machines(tmp_path, stack, archive=str(tmp_path / "archive"))
     hosts = machines.hosts

@@ -76,7 +76,9 @@ def _as_new(cluster: LocalCluster) -> list[str]:
 @pytest.mark.parametrize(
     "page", [page for page in PAGES if page not in FIRST and _to_follow(page)], ids=_name
 )
-def test_a_page_works_as_printed(page: Path, members: LocalCluster, tmp_path: Path) -> None:
+def test_examples_of_each_page_run_and_print_the_shown_output(
+    page: Path, members: LocalCluster, tmp_path: Path
+) -> None:
     shown = _to_follow(page)
     is_needed = any(address in block.code for block in shown for address in CLUSTER)
     with Reader(_as_new(members) if is_needed else [], tmp_path) as reader:
@@ -103,7 +105,7 @@ def test_links_between_pages_lead_somewhere(page: Path) -> None:
     assert [target for target in targets if not (page.parent / target).exists()] == []
 
 
-def test_the_page_on_faults_names_what_can_be_chosen() -> None:
+def test_faults_readme_lists_every_shape_workload_fault_and_situation() -> None:
     page = (ROOT / "tests" / "faults" / "README.md").read_text(encoding="utf-8")
     names = (*SHAPES, *WORKLOADS, *FAULTS, *SITUATIONS)
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -79,7 +79,9 @@ def installed(*requirements):
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_with_an_older_host(code, requirements, single, database):
+def test_entry_points_load_with_older_versions_of_their_host_libraries(
+    code, requirements, single, database
+):
     environment = {**os.environ, "PYTHONPATH": str(installed(*requirements))}
     environment |= {f"OTEL_{kind}_EXPORTER": "none" for kind in ("TRACES", "METRICS", "LOGS")}
     url = f"dqlite://{single.addresses[0]}/{database}"

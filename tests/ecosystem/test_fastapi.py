@@ -167,7 +167,7 @@ def test_a_dependency_on_the_pool_may_reject_the_request_at_its_end(service):
     assert service.get(handler)[:3] == (409, [], [])
 
 
-def test_a_commit_that_may_come_after_the_response_is_logged_once(service, caplog):
+def test_pool_dependency_used_outside_fastapi_warns_once_about_late_commits(service, caplog):
     _warn_once.cache_clear()
     with ConnectionPool(service.other.options, min_size=0, max_size=1) as pool:
         for value in (1, 2):
@@ -187,7 +187,7 @@ def test_a_second_connection_of_a_request_is_committed_too(service):
     assert service.get(handler) == (200, [1], [1], None)
 
 
-def test_other_callers_see_no_new_parameter(service):
+def test_fastapi_support_adds_no_parameter_to_other_signatures(service):
     class Own(type(service.pool)):
         def __call__(self):
             yield

@@ -46,7 +46,7 @@ def test_nothing_heavy_is_loaded():
 
 
 @pytest.mark.release
-def test_time_and_memory():
+def test_import_stays_within_its_time_and_memory_limits():
     costs = [[float(word) for word in run(COST)] for _ in range(ROUNDS)]
     milliseconds, kibibytes = (statistics.median(column) for column in zip(*costs, strict=True))
     print(f"import dqlite_dbapi: {milliseconds:.1f} ms, {kibibytes:.0f} KiB (medians of {ROUNDS})")

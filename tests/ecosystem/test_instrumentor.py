@@ -69,7 +69,7 @@ def run(request, single, database):
     return blocking if request.param == "sync" else looped
 
 
-def test_each_statement_and_end_is_a_span(run, take, single, database):
+def test_each_statement_commit_and_rollback_gets_a_span(run, take, single, database):
     def work(do):
         do("executescript", "CREATE TABLE t (a)")
         do("executemany", "INSERT INTO t VALUES (?)", [(1,), (2,)])
@@ -92,7 +92,7 @@ def test_each_statement_and_end_is_a_span(run, take, single, database):
     assert spans[3].attributes["db.statement"] == "DELETE FROM t WHERE a = ?"
 
 
-def test_a_script_without_statements(run, take):
+def test_script_without_statements_gets_one_span(run, take):
     run(lambda do: do("executescript", "/* nothing yet */\n"))
     assert len(take()) == 1
 
@@ -122,7 +122,7 @@ def test_an_error_marks_its_span(take, single, database):
     assert "exception" in events([span])
 
 
-def test_a_lost_leader_is_told_on_the_span_that_met_it(take, dqlite_cluster, database):
+def test_failover_is_recorded_as_an_event_on_the_affected_span(take, dqlite_cluster, database):
     with closing(dqlite_dbapi.connect(dqlite_cluster.addresses, database)) as connection:
         connection.execute("SELECT 1").fetchone()
         take()
@@ -136,7 +136,7 @@ def test_a_lost_leader_is_told_on_the_span_that_met_it(take, dqlite_cluster, dat
     assert span.attributes["net.peer.port"] == int(port)
 
 
-def test_a_lost_leader_under_asyncio(take, dqlite_cluster, database):
+def test_failover_is_recorded_as_a_span_event_with_asyncio(take, dqlite_cluster, database):
     async def main():
         async with dqlite_dbapi.aio.connect(dqlite_cluster.addresses, database) as connection:
             await connection.execute("SELECT 1")
@@ -148,7 +148,7 @@ def test_a_lost_leader_under_asyncio(take, dqlite_cluster, database):
     assert events(take()) & FAILOVER
 
 
-def test_a_repeated_transaction_is_told_on_the_span_around_it(
+def test_transaction_retry_is_recorded_on_the_enclosing_span(
     take, tracing, dqlite_cluster, database
 ):
     attempts = []
@@ -169,7 +169,7 @@ def test_a_repeated_transaction_is_told_on_the_span_around_it(
     assert {span.context.trace_id for span in spans} == {order.context.trace_id}
 
 
-def test_nothing_is_traced_afterwards(instrumentor, take, single, database):
+def test_nothing_is_traced_after_uninstrument(instrumentor, take, single, database):
     instrumentor.uninstrument()
     with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:
         connection.execute("SELECT 1")
@@ -184,7 +184,9 @@ def test_nothing_is_traced_afterwards(instrumentor, take, single, database):
         ("database", {"db.namespace", "db.query.text", "server.address", "server.port"}),
     ],
 )
-def test_opentelemetry_instrument_finds_it(single, database, names, found):
+def test_opentelemetry_instrument_command_traces_the_driver_automatically(
+    single, database, names, found
+):
     """It also chooses between the old and the stable names; only the latter have metrics."""
     need("opentelemetry.distro", INSTALL)
     code = (

@@ -40,7 +40,7 @@ def run(shell, text):
     ]
 
 
-def test_statements(shell):
+def test_statements_return_their_rows_and_status_messages(shell):
     assert run(shell, "SELECT * FROM books; UPDATE books SET title = 'M' WHERE id = 1") == [
         ([(1, "Momo"), (2, "Krabat")], ["id", "title"], "2 rows in set"),
         (None, None, "Query OK, 1 row affected"),
@@ -59,18 +59,18 @@ def test_statements(shell):
         ("\\d books", [(0, "id", "INTEGER", 0, None, 1), (1, "title", "TEXT", 0, None, 0)]),
     ],
 )
-def test_commands(shell, command, expected):
+def test_special_commands_return_the_expected_rows(shell, command, expected):
     ((rows, names, _),) = run(shell, command)
     assert rows == expected
     assert names
 
 
-def test_databases(shell):
+def test_databases_command_lists_only_main(shell):
     ((rows, _, _),) = run(shell, ".databases")
     assert [row[1] for row in rows] == ["main"]
 
 
-def test_a_transaction_over_several_lines(shell):
+def test_transaction_can_span_several_input_lines(shell):
     for line in ("BEGIN", "DELETE FROM books", "ROLLBACK"):
         assert run(shell, line)
     assert run(shell, "SELECT count(*) FROM books")[0][0] == [(2,)]
@@ -82,14 +82,14 @@ def test_an_error_is_raised_and_the_shell_goes_on(shell):
     assert run(shell, "SELECT 1")[0][0] == [(1,)]
 
 
-def test_import_of_a_csv_file(shell, tmp_path):
+def test_import_command_loads_a_csv_file(shell, tmp_path):
     path = tmp_path / "books.csv"
     path.write_text("3,Tintenherz\n4,Emil\n", encoding="utf-8")
     run(shell, f".import {path} books")
     assert run(shell, "SELECT title FROM books WHERE id > 2")[0][0] == [("Tintenherz",), ("Emil",)]
 
 
-def test_completion(shell):
+def test_completion_suggests_tables_and_columns(shell):
     completer = need("litecli.sqlcompleter", INSTALL).SQLCompleter()
     document = need("prompt_toolkit.document", INSTALL).Document
     assert list(shell.databases()) == ["main"]

@@ -64,7 +64,7 @@ def test_an_error_marks_its_span(traced, tracing):
     assert span.events[0].attributes["exception.type"].endswith("OperationalError")
 
 
-def test_transactions_pass_through(traced, tracing, connect):
+def test_transactions_work_through_a_traced_connection(traced, tracing, connect):
     traced.cursor().execute("CREATE TABLE t (a)")
     with traced:
         traced.cursor().execute("INSERT INTO t VALUES (1)")
@@ -75,7 +75,7 @@ def test_transactions_pass_through(traced, tracing, connect):
     assert traced.execute("SELECT count(*) FROM t").fetchone() == (1,)
 
 
-def test_a_comment_that_names_the_span_may_be_added(dbapi, tracing, connect):
+def test_queries_work_with_sqlcommenter_enabled(dbapi, tracing, connect):
     traced = dbapi.instrument_connection(
         *("tests", connect(), "dqlite", ATTRIBUTES),
         tracer_provider=tracing[0],

@@ -41,7 +41,7 @@ def test_rows_are_committed(db, dogs, elsewhere):
     assert not db.conn.in_transaction
 
 
-def test_schema(db, dogs):
+def test_introspection_reports_tables_columns_and_indexes(db, dogs):
     assert db.table_names() == ["dogs"]
     assert [(column.name, column.type, column.is_pk) for column in dogs.columns] == [
         ("id", "INTEGER", 1),
@@ -56,7 +56,7 @@ def test_schema(db, dogs):
     assert db.supports_strict
 
 
-def test_upsert_update_delete(dogs, elsewhere):
+def test_upsert_update_and_delete_are_committed(dogs, elsewhere):
     dogs.upsert({"id": 3, "name": "Cleo"}, pk="id")
     dogs.upsert_all([{"id": 60, "name": "Pancakes"}, {"id": 4, "name": "Marnie"}], pk="id")
     dogs.update(5, {"name": "Azi"})
@@ -69,7 +69,7 @@ def test_upsert_update_delete(dogs, elsewhere):
     assert elsewhere("SELECT count(*) FROM dogs") == [(16,)]
 
 
-def test_queries(db, dogs):
+def test_query_helpers_return_rows_and_refuse_writes(db, dogs):
     assert [row["id"] for row in dogs.rows_where("age > :age", {"age": 24})] == [49, 50]
     assert list(db.query("SELECT count(*) AS n FROM dogs WHERE id < ?", [4])) == [{"n": 3}]
     assert not db.conn.in_transaction
@@ -78,20 +78,20 @@ def test_queries(db, dogs):
     assert dogs.get(1)["name"] == "dog 1"
 
 
-def test_full_text_search(dogs):
+def test_full_text_search_finds_a_newly_inserted_row(dogs):
     dogs.enable_fts(["name"], create_triggers=True)
     dogs.insert({"id": 99, "name": "pancakes the corgi"})
     assert [row["id"] for row in dogs.search("corgi")] == [99]
     dogs.disable_fts()
 
 
-def test_transform(db, dogs, elsewhere):
+def test_transform_renames_a_column_and_keeps_its_data(db, dogs, elsewhere):
     dogs.transform(rename={"age": "years"}, not_null={"name"}, drop={"nothing"})
     assert [column.name for column in dogs.columns] == ["id", "name", "years"]
     assert elsewhere("SELECT name, years FROM dogs WHERE id = 2") == [("dog 2", 1.0)]
 
 
-def test_foreign_keys_and_extract(db, elsewhere):
+def test_extract_creates_a_lookup_table_with_a_foreign_key(db, elsewhere):
     trees = db["trees"]
     trees.insert_all([{"id": 1, "species": "oak"}, {"id": 2, "species": "elm"}], pk="id")
     trees.extract("species")
@@ -100,7 +100,7 @@ def test_foreign_keys_and_extract(db, elsewhere):
     assert db["species"].lookup({"species": "oak"}) == 1
 
 
-def test_atomic_blocks(db, dogs, elsewhere):
+def test_atomic_block_commits_or_rolls_back_as_a_whole(db, dogs, elsewhere):
     def fail():
         with db.atomic():
             dogs.insert({"id": 70, "name": "lost"})
@@ -115,13 +115,13 @@ def test_atomic_blocks(db, dogs, elsewhere):
     assert elsewhere("SELECT id FROM dogs WHERE id >= 70") == [(72,)]
 
 
-def test_dump(db, dogs):
+def test_iterdump_contains_all_rows(db, dogs):
     lines = list(db.iterdump())
     assert (lines[0], lines[-1]) == ("BEGIN TRANSACTION;", "COMMIT;")
     assert sum(line.startswith('INSERT INTO "dogs"') for line in lines) == len(DOGS)
 
 
-def test_other_kinds_of_control_are_refused_by_the_library(library, connect):
+def test_sqlite_utils_refuses_connections_with_explicit_autocommit(library, connect):
     for mode in (False, True):
         with pytest.raises(library.db.TransactionError):
             library.Database(connect(autocommit=mode))

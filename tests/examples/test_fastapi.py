@@ -134,7 +134,7 @@ def leader(instances):
 
 @pytest.mark.release
 @pytest.mark.timeout(300)
-def test_a_machine_dies_and_comes_back(http, instances):
+def test_example_app_loses_no_write_when_leaders_die_and_one_returns(http, instances):
     living = list(instances)
     with Clients(http, living) as clients:
         clients.more(5 * WRITERS)

@@ -12,7 +12,9 @@ def after_a_new_table(db, revision):
         run_revisions(connection, [lambda op: op.execute("CREATE TABLE a (n)"), revision])
 
 
-def test_reflection_of_an_engine_sees_the_runs_tables(db, make_engine, own_log):
+def test_engine_reflection_sees_the_uncommitted_tables_of_a_running_migration(
+    db, make_engine, own_log
+):
     def revision(op):
         for engine in (op.get_bind().engine, make_engine("&busy_timeout=3")):
             assert "a" in sa.inspect(engine).get_table_names()

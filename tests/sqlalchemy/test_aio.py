@@ -57,7 +57,7 @@ def run(request, single, url_for):
     return run
 
 
-def test_sessions(run):
+def test_async_session_inserts_loads_and_deletes_related_objects(run):
     async def test(engine):
         async with AsyncSession(engine) as session, session.begin():
             session.add(Author(name="Lem", books=[Book(title="Solaris"), Book(title="Eden")]))
@@ -72,7 +72,7 @@ def test_sessions(run):
     run(test)
 
 
-def test_streams(run):
+def test_streamed_result_can_be_read_fully_or_closed_early(run):
     async def test(engine):
         async with engine.begin() as connection:
             rows = [{"name": "x" * 50} for _ in range(2000)]
@@ -125,7 +125,7 @@ def test_a_cancelled_task_gives_up_its_connection(run):
     run(test, pool_size=1, max_overflow=0)
 
 
-def test_a_timeout_gives_up_the_connection(run):
+def test_pool_stays_usable_after_an_asyncio_timeout(run):
     async def test(engine):
         async with engine.connect() as connection:
             with pytest.raises(asyncio.TimeoutError):
@@ -136,7 +136,7 @@ def test_a_timeout_gives_up_the_connection(run):
     run(test, pool_size=1, max_overflow=0)
 
 
-def test_the_driver_connection(run):
+def test_driver_connection_is_a_usable_async_connection(run):
     async def test(engine):
         async with engine.connect() as connection:
             raw = await connection.get_raw_connection()
@@ -148,7 +148,7 @@ def test_the_driver_connection(run):
     run(test)
 
 
-def test_a_creator_of_ones_own(run, single, database):
+def test_engine_accepts_a_custom_async_creator(run, single, database):
     async def test(_):
         async def connect():
             return await dqlite_dbapi.aio.connect(single.addresses, database)
@@ -161,7 +161,7 @@ def test_a_creator_of_ones_own(run, single, database):
     run(test)
 
 
-def test_a_connection_left_to_the_collector_is_dropped(run):
+def test_terminate_closes_the_driver_connection(run):
     async def test(engine):
         connection = await engine.raw_connection()
         driver = connection.driver_connection
@@ -178,7 +178,7 @@ def test_the_package_loads_no_asyncio_support():
     assert not {"sqlalchemy.ext.asyncio", "dqlite_dbapi.aio"} & set(done.stdout.split())
 
 
-def test_functions_registered_when_a_connection_opens(run):
+def test_connect_event_can_register_only_functions_that_the_server_has(run):
     async def test(engine):
         @sa.event.listens_for(engine.sync_engine, "connect")
         def register(connection, record):

@@ -65,7 +65,7 @@ def columns(db, table):
     return [column["name"] for column in sa.inspect(db).get_columns(table)]
 
 
-def test_up_and_down(migrations, db):
+def test_upgrade_and_downgrade_work_with_the_stock_env_py(migrations, db):
     migrations.add(TABLES, NO_TABLES)
     migrations.add(BATCH, NO_BATCH)
     command.upgrade(migrations.config, "head")
@@ -103,7 +103,7 @@ def test_a_failed_migration_keeps_the_one_before(migrations, db):
         assert MigrationContext.configure(connection).get_current_heads() == ("1",)
 
 
-def test_ensure_version(migrations, db):
+def test_ensure_version_creates_only_the_version_table(migrations, db):
     command.ensure_version(migrations.config)
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
@@ -120,7 +120,7 @@ OFFLINE_BATCH = """
 """
 
 
-def test_an_offline_script(migrations, make_engine):
+def test_offline_script_runs_and_keeps_child_rows_and_foreign_keys(migrations, make_engine):
     migrations.add(TABLES)
     migrations.add(OFFLINE_BATCH)
     command.upgrade(migrations.config, "head", sql=True)
@@ -132,7 +132,7 @@ def test_an_offline_script(migrations, make_engine):
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
 
 
-def test_the_asyncio_template(tmp_path, members, url_for, db):
+def test_upgrade_and_downgrade_work_with_the_async_template(tmp_path, members, url_for, db):
     url = url_for(members.addresses, "dqlite+aio")
     migrations = Migrations(tmp_path, url, "async")
     migrations.add(TABLES, NO_TABLES)
@@ -143,7 +143,7 @@ def test_the_asyncio_template(tmp_path, members, url_for, db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
-def test_sqlite_itself_keeps_its_own_ways(tmp_path):
+def test_plain_sqlite_keeps_alembics_default_implementation(tmp_path):
     engine = sa.create_engine(f"sqlite:///{tmp_path / 'file.db'}")
     with engine.connect() as connection:
         context = MigrationContext.configure(connection)
@@ -175,7 +175,7 @@ for url in ("dqlite:///late", "sqlite+dqlite:///late"):
 
 
 @pytest.mark.slow
-def test_an_alembic_without_plugins():
+def test_support_is_registered_on_an_alembic_without_plugins():
     subprocess.run([sys.executable, "-W", "error", "-c", WITHOUT_PLUGINS], check=True)
 
 
@@ -187,13 +187,13 @@ def test_every_alembic_can_load_the_plugin():
     assert [callable(module.setup) for module in loaded] == [True]
 
 
-def test_both_names_are_atomic(db):
+def test_both_dialect_names_use_transactional_ddl(db):
     with db.connect() as connection:
         context = MigrationContext.configure(connection)
         assert context.impl.transactional_ddl is True
 
 
-def test_plain_operations(db):
+def test_create_rename_and_drop_work_without_batch_mode(db):
     with db.begin() as connection:
         op = Operations(MigrationContext.configure(connection))
         op.create_table("old", sa.Column("id", sa.Integer, primary_key=True))
@@ -228,7 +228,7 @@ def test_dates_survive_a_change_of_type(db):
     )
 
 
-def test_deleted_keys_are_not_given_again(db):
+def test_rebuild_preserves_the_autoincrement_counter(db):
     table = sa.Table(
         "t",
         sa.MetaData(),
@@ -262,7 +262,7 @@ def test_foreign_keys_follow_a_renamed_column(make_engine):
         connection.exec_driver_sql("INSERT INTO child VALUES (1)")
 
 
-def test_views_and_triggers_may_name_a_table_that_changes(db):
+def test_views_and_triggers_keep_working_after_their_table_is_rebuilt(db):
     with db.begin() as connection:
         op = Operations(MigrationContext.configure(connection))
         for sql in (
@@ -279,7 +279,7 @@ def test_views_and_triggers_may_name_a_table_that_changes(db):
         assert connection.exec_driver_sql("PRAGMA legacy_alter_table").scalar() == 0
 
 
-def test_colons_stay(db):
+def test_rebuild_preserves_colons_in_defaults_checks_and_indexes(db):
     rest = """t (id INTEGER PRIMARY KEY, kind TEXT DEFAULT '{"on":true}', n INTEGER,
     CONSTRAINT ck CHECK (kind <> ' :no'))"""
     with db.begin() as connection:
@@ -294,7 +294,7 @@ def test_colons_stay(db):
         assert ["' :no'" in sql for sql in found] == [True, True]
 
 
-def test_texts_compare_as_before(db):
+def test_rebuild_preserves_the_collation_of_a_renamed_column(db):
     kind = sa.String(9, collation="NOCASE")
     table = sa.Table("t", sa.MetaData(), sa.Column("a", kind), sa.Column("b", sa.Integer))
     table.create(db)
@@ -337,7 +337,7 @@ def differences(db, metadata):
         return autogenerate.compare_metadata(context, metadata)
 
 
-def test_autogenerate_settles(db, metadata):
+def test_autogenerate_finds_no_changes_after_create_all(db, metadata):
     metadata.create_all(db)
     assert differences(db, metadata) == []
 
@@ -351,7 +351,7 @@ def test_autogenerate_sees_a_changed_type(db, metadata):
     assert change[0] == "modify_type"
 
 
-def test_autogenerate_settles_on_columns_declared_by_others(db):
+def test_autogenerate_finds_no_changes_for_columns_created_by_raw_sql(db):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE t (b BOOLEAN, d DATE, m DATETIME, s TIMESTAMP)")
     metadata = sa.MetaData()
@@ -366,7 +366,7 @@ def test_autogenerate_settles_on_columns_declared_by_others(db):
     assert differences(db, metadata) == []
 
 
-def test_autogenerate_settles_on_timestamps_of_earlier_releases(db):
+def test_autogenerate_finds_no_changes_for_timestamps_of_earlier_releases(db):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE t (s TIMESTAMP_CHAR)")
         connection.exec_driver_sql("INSERT INTO t VALUES ('2026-01-31 12:30:00.000000')")
@@ -379,7 +379,7 @@ def test_autogenerate_settles_on_timestamps_of_earlier_releases(db):
 
 
 @pytest.mark.slow
-def test_it_may_be_imported_before_alembic():
+def test_alembic_support_can_be_imported_before_alembic_itself():
     code = (
         "import sqlalchemy_dqlite.alembic\n"
         "from alembic.ddl.impl import DefaultImpl\n"

@@ -115,7 +115,7 @@ def text_of(script):
         return file.read()
 
 
-def test_it_settles_for_every_kind_of_column(migrations, db):
+def test_generated_revision_leaves_no_diff_for_any_column_type(migrations, db):
     migrations.configure("compare_server_default=True")
     migrations.use(models())
     change(migrations)
@@ -123,7 +123,7 @@ def test_it_settles_for_every_kind_of_column(migrations, db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
-def test_it_settles_after_a_change_of_everything(migrations, db):
+def test_generated_revision_for_many_type_changes_keeps_rows_and_leaves_no_diff(migrations, db):
     migrations.configure("compare_server_default=True")
     migrations.use(models())
     change(migrations)
@@ -147,7 +147,7 @@ def test_it_settles_after_a_change_of_everything(migrations, db):
     command.upgrade(migrations.config, "head")
 
 
-def test_constraints_need_no_names(migrations, db):
+def test_unnamed_constraints_can_be_added_changed_and_dropped(migrations, db):
     def use(*more, unique=False):
         metadata = sa.MetaData()
         sa.Table("a", metadata, sa.Column("id", sa.Integer, primary_key=True))
@@ -185,7 +185,7 @@ def test_a_drop_of_unnamed_keys_runs_on_plain_sqlite(migrations, tmp_path, paren
         command.downgrade(migrations.config, "-1")
 
 
-def test_a_change_is_noticed(migrations):
+def test_alembic_check_detects_a_changed_column_type(migrations):
     migrations.use(models())
     change(migrations)
     migrations.use(models({**KINDS, "boolean": sa.DateTime()}))
@@ -193,7 +193,7 @@ def test_a_change_is_noticed(migrations):
         command.check(migrations.config)
 
 
-def test_a_change_of_a_key_that_the_program_assigns_is_noticed(migrations):
+def test_type_change_of_a_non_autoincrement_key_is_detected(migrations):
     def use(kind):
         metadata = sa.MetaData()
         sa.Table("codes", metadata, sa.Column("id", kind, primary_key=True, autoincrement=False))
@@ -206,7 +206,7 @@ def test_a_change_of_a_key_that_the_program_assigns_is_noticed(migrations):
         command.check(migrations.config)
 
 
-def test_a_key_that_is_also_a_foreign_key_grows(migrations):
+def test_primary_key_that_is_also_a_foreign_key_can_be_widened_to_bigint(migrations):
     for kind in (sa.Integer, sa.BigInteger):
         metadata = notes()
         sa.Table("more", metadata, sa.Column("id", kind, sa.ForeignKey("p.id"), primary_key=True))
@@ -214,7 +214,7 @@ def test_a_key_that_is_also_a_foreign_key_grows(migrations):
         change(migrations)
 
 
-def test_own_tables_are_nobodys_models(migrations, members, database):
+def test_autogenerate_ignores_internal_dqlite_tables(migrations, members, database):
     connection = dqlite_dbapi.connect(members.addresses, database)
     dqlite_dbapi.run_transaction(connection, lambda db: db.execute("CREATE TABLE mine (n)"))
     connection.execute("CREATE TABLE dqlite_load (id INTEGER PRIMARY KEY)")
@@ -227,7 +227,7 @@ def test_own_tables_are_nobodys_models(migrations, members, database):
     assert "dqlite_" not in text
 
 
-def test_the_users_choice_of_names_counts(migrations, db):
+def test_include_name_filter_is_respected(migrations, db):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE mine (n)")
         connection.exec_driver_sql("CREATE TABLE theirs (n)")
@@ -282,7 +282,7 @@ def test_virtual_tables_are_left_alone(migrations, db):
     command.check(migrations.config)
 
 
-def test_vectors_are_left_alone(url_for):
+def test_autogenerate_ignores_sqlite_vec_tables(url_for):
     with LocalCluster(1, extensions=[sqlite_vec.loadable_path()]) as member:
         engine = sa.create_engine(url_for(member.addresses), poolclass=sa.NullPool)
         with engine.begin() as connection:
@@ -295,7 +295,7 @@ def test_vectors_are_left_alone(url_for):
     assert sorted(table.name for _, table in found) == ["obsolete", "ä_info"]
 
 
-def test_its_output_runs_as_a_script(migrations, db):
+def test_generated_revision_runs_as_an_offline_script(migrations, db):
     migrations.use(notes(sa.Column("old", sa.Text, index=True), sa.Column("n", sa.Integer)))
     first = change(migrations)
     migrations.use(

@@ -109,7 +109,7 @@ def test_a_read_through_a_second_connection_does_not_commit_ddl(db, dry_run):
 
 
 @pytest.mark.parametrize("dry_run", DRY_RUNS)
-def test_a_rollback_after_a_commit_says_what_is_stored(db, dry_run):
+def test_rollback_after_a_partial_commit_raises_and_reports_the_stored_revision(db, dry_run):
     stored = "a part of 'upgrade  -> 1' is stored.* writes through a second connection"
     with pytest.raises(CommandError, match=f"{TOO_LATE}: {stored}"):
         dry_run(db, [steps(adds_stars, writes_stars), sql("DROP TABLE other")])
@@ -158,7 +158,9 @@ def test_the_time_in_the_error_restores_the_state_before_the_run(db, url, tmp_pa
 
 @pytest.mark.parametrize("is_in_revision", [True, False])
 @pytest.mark.parametrize("way", ["with", "finally"])
-def test_a_late_rollback_hides_no_other_error(db, own_log, way, is_in_revision):
+def test_error_about_a_late_rollback_does_not_mask_the_original_exception(
+    db, own_log, way, is_in_revision
+):
     @contextmanager
     def rolling_back():
         with db.connect() as connection:
@@ -189,7 +191,7 @@ def test_a_rollback_after_the_real_runs_commit_is_harmless(db):
 
 @pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio", "sqlite+dqlite"])
 @pytest.mark.parametrize("commit", [commits, sql("COMMIT")])
-def test_each_start_does_not_repeat_a_revision_that_commits(db, commit):
+def test_revision_that_commits_is_not_rerun_on_the_next_start(db, commit):
     for _ in range(3):
         with db.connect() as connection:
             assert sa.inspect(connection).has_table("items")
@@ -225,7 +227,7 @@ def upgrade_without_commit(connection, folder, form):
 
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
 @pytest.mark.parametrize("form", SELF_COMMITTING)
-def test_the_command_stores_the_run_and_nothing_that_follows(db, tmp_path, form):
+def test_upgrade_commits_the_migration_but_not_later_statements(db, tmp_path, form):
     with db.connect() as connection:
         upgrade_without_commit(connection, tmp_path, form)
         assert (rows(db), rows(db, "alembic_version")) == ([(1, 500)], [("1",)])
@@ -246,7 +248,7 @@ def test_a_session_can_commit_on_the_connection_afterwards(db, tmp_path, form):
 
 @blocking
 @pytest.mark.parametrize("form", SELF_COMMITTING)
-def test_a_rollback_after_such_a_command_raises(db, tmp_path, form):
+def test_rollback_after_a_self_committing_upgrade_raises(db, tmp_path, form):
     with db.connect() as connection:
         upgrade_without_commit(connection, tmp_path, form)
         with pytest.raises(CommandError, match=f"{TOO_LATE}.*--at 2"):
@@ -272,7 +274,7 @@ def test_a_revisions_rollback_does_not_make_the_run_commit_by_itself(db):
 
 
 @blocking
-def test_a_rollback_in_autocommit_mode_is_no_dry_run(db, own_log):
+def test_rollback_in_autocommit_mode_leaves_the_migration_applied_silently(db, own_log):
     with db.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         connection.exec_driver_sql("SELECT 1")
         run_revisions(connection, [cents])

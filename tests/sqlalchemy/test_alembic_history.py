@@ -188,7 +188,7 @@ def check_bottom(db):
 
 
 @pytest.mark.parametrize(("scheme", "suffix"), [("dqlite", ""), ("sqlite+dqlite", KEYS)])
-def test_up_down_and_up(tmp_path, url, db):
+def test_ten_revisions_upgrade_downgrade_and_upgrade_again(tmp_path, url, db):
     migrations = history(tmp_path, url)
     command.upgrade(migrations.config, "head")
     check_top(db)
@@ -208,7 +208,9 @@ def test_up_down_and_up(tmp_path, url, db):
         ("sqlite+dqlite", 5, KEYS, False),
     ],
 )
-def test_a_lost_leader(tmp_path, url, db, kill_leader, kill_in, each):
+def test_migration_interrupted_by_leader_loss_rolls_back_and_can_be_rerun(
+    tmp_path, url, db, kill_leader, kill_in, each
+):
     migrations = history(tmp_path, url, kill_in)
     if each:
         migrations.configure("transaction_per_migration=True")

@@ -25,7 +25,7 @@ def own_registry(monkeypatch):
 
 
 @pytest.mark.parametrize("base", [SQLiteImpl, DefaultImpl, DqliteImpl])
-def test_both_classes_take_effect(make_engine, base):
+def test_custom_impl_class_is_combined_with_dqlite_support(make_engine, base):
     db, created = make_engine("&foreign_keys=true"), []
 
     class Own(base):
@@ -51,7 +51,7 @@ def test_both_classes_take_effect(make_engine, base):
     assert created == ["p"]
 
 
-def test_a_batch_calls_the_methods_that_alembics_would_or_warns(db, own_log):
+def test_batch_calls_custom_impl_methods_or_warns_that_it_skips_them(db, own_log):
     added = []
 
     class Own(SQLiteImpl):
@@ -78,7 +78,7 @@ def test_a_batch_calls_the_methods_that_alembics_would_or_warns(db, own_log):
 
 
 @pytest.mark.slow
-def test_a_class_that_is_defined_before_ours():
+def test_custom_impl_defined_before_dqlite_is_imported_is_still_combined():
     assert output(
         "from alembic.ddl.sqlite import SQLiteImpl",
         "class Own(SQLiteImpl): __dialect__ = 'dqlite'",

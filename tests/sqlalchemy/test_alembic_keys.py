@@ -114,7 +114,7 @@ def run_each(engine, *functions, **options):
 @pytest.mark.parametrize("scheme", ["dqlite"])
 @pytest.mark.parametrize("way", [operate, run, run_inside, run_each])
 @pytest.mark.parametrize("work", [rebuild_all, insert_then_rebuild, create_then_rebuild])
-def test_children_stay(family, way, work):
+def test_rebuilding_a_parent_table_keeps_its_child_rows(family, way, work):
     with family.connect() as connection:
         before = are_on(connection)
     way(family, work)
@@ -125,13 +125,13 @@ def test_children_stay(family, way, work):
         assert are_on(connection) is before
 
 
-def test_each_transaction_of_several(enforced):
+def test_child_rows_survive_rebuilds_with_a_transaction_per_migration(enforced):
     run_each(enforced, rebuild_all, insert_then_rebuild, rebuild_all)
     check_children(enforced)
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback", "error"])
-def test_the_connection_enforces_again(enforced, ending):
+def test_foreign_keys_are_enforced_again_after_the_migration_ends(enforced, ending):
     with enforced.connect() as connection:
         assert are_on(connection)
         connection.rollback()
@@ -151,7 +151,7 @@ def test_the_connection_enforces_again(enforced, ending):
     check_children(enforced)
 
 
-def test_a_pooled_connection_enforces_again(make_engine):
+def test_pooled_connection_enforces_foreign_keys_again_after_a_rebuild(make_engine):
     engine = make_engine("&foreign_keys=true", pool_size=1, max_overflow=0)
     fill(engine)
     with engine.connect() as connection:
@@ -162,7 +162,7 @@ def test_a_pooled_connection_enforces_again(make_engine):
 
 
 @pytest.mark.parametrize("way", [run, run_each])
-def test_a_connection_enforces_again_after_waiting_for_the_lock_in_vain(make_engine, way):
+def test_foreign_keys_are_enforced_again_after_a_migration_lock_timeout(make_engine, way):
     settings = "&foreign_keys=true&busy_timeout=0.1"
     engine = make_engine(settings, pool_size=1, max_overflow=0)
     fill(engine)
@@ -187,7 +187,7 @@ def test_rows_that_break_keys_fail_the_migration(enforced, way):
     assert columns["name"]["nullable"] is True
 
 
-def test_rows_that_break_keys_which_are_off_are_reported(make_engine, own_log):
+def test_foreign_key_violations_only_warn_when_enforcement_is_off(make_engine, own_log):
     engine = make_engine("&foreign_keys=false")
     fill(engine)
     with engine.begin() as connection:
@@ -198,7 +198,7 @@ def test_rows_that_break_keys_which_are_off_are_reported(make_engine, own_log):
     assert "children0" in record.getMessage()
 
 
-def test_too_late_to_switch_keys_off(enforced):
+def test_parent_rebuild_is_refused_if_foreign_keys_can_no_longer_be_disabled(enforced):
     with enforced.connect() as connection:
         connection.exec_driver_sql("INSERT INTO parents VALUES (2, 'Ben')")
         op = Operations(MigrationContext.configure(connection))
@@ -216,7 +216,7 @@ def test_a_table_without_children_may_be_rebuilt_any_time(enforced):
 
 
 @pytest.mark.parametrize("each", [True, False], ids=["one for each", "one transaction"])
-def test_with_sqlalchemys_recipes_for_sqlite(make_engine, each):
+def test_child_rows_survive_with_sqlalchemys_begin_and_foreign_key_listeners(make_engine, each):
     """The application sends its own BEGIN, and enforces foreign keys."""
     engine = make_engine()
     begin_by_oneself(engine)
@@ -230,7 +230,9 @@ def test_with_sqlalchemys_recipes_for_sqlite(make_engine, each):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_the_warning_is_heard_with_the_files_of_alembic_init(make_engine, url, tmp_path):
+def test_foreign_key_warning_is_printed_with_alembics_default_logging_config(
+    make_engine, url, tmp_path
+):
     """Their env.py switches off all loggers that alembic.ini does not name."""
     fill(make_engine())
     Migrations(tmp_path, url).add('op.execute("INSERT INTO children0 VALUES (9, 9)")')
@@ -269,7 +271,7 @@ def count(engine, table):
         ),
     ],
 )
-def test_an_old_orphan_fails_no_run(enforced, make_engine, own_log, work):
+def test_existing_orphan_row_only_logs_a_warning(enforced, make_engine, own_log, work):
     orphan(make_engine)
     run(enforced, work)
     assert count(enforced, "alembic_version") == 1
@@ -324,14 +326,14 @@ def test_a_key_that_loses_its_parent_column_fails_the_run(enforced):
         run(enforced, replace)
 
 
-def test_a_key_that_never_worked_fails_no_run(enforced, make_engine):
+def test_already_invalid_foreign_key_does_not_fail_the_migration(enforced, make_engine):
     orphan(make_engine, "CREATE TABLE odd (name REFERENCES parents (name))")
     run(enforced, script("UPDATE parents SET name = 'Eve'"))
     assert count(enforced, "alembic_version") == 1
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_only_tables_that_can_be_affected_are_read(family):
+def test_foreign_key_check_is_skipped_for_changes_that_cannot_break_keys(family):
     work = script(
         "ALTER TABLE children0 ADD COLUMN flag INTEGER NOT NULL DEFAULT 0",
         "CREATE INDEX ix ON children1 (parent)",
@@ -350,7 +352,9 @@ def test_only_tables_that_can_be_affected_are_read(family):
 @pytest.mark.parametrize("way", [run, run_inside, run_each])
 @pytest.mark.parametrize("last", ["ON", "OFF"])
 @pytest.mark.parametrize("suffix", ["&foreign_keys=true", ""])
-def test_the_pragma_of_a_revision_ends_with_the_run(make_engine, way, last, suffix):
+def test_foreign_keys_pragma_of_a_revision_is_reset_after_the_migration(
+    make_engine, way, last, suffix
+):
     engine = make_engine(suffix, pool_size=1, max_overflow=0)
     way(
         engine,
@@ -402,7 +406,7 @@ def test_keys_are_off_again_after_a_commit_of_a_revision(enforced):
     check_children(enforced)
 
 
-def test_a_rebuild_inside_a_savepoint_of_the_caller(enforced):
+def test_rebuild_inside_the_callers_savepoint_keeps_child_rows(enforced):
     with enforced.begin() as connection, connection.begin_nested():
         run_revisions(connection, [rebuild_all])
     check_children(enforced)

@@ -129,7 +129,9 @@ ATOMIC = [reads_another_table, seeds_twice, rolls_back]
     [("sqlite+dqlite", False), ("sqlite+dqlite", True), ("sqlite+aiodqlite", False)],
 )
 @pytest.mark.parametrize("revision", COMMITTING + ATOMIC)
-def test_the_rows_are_those_of_sqlite(db, tmp_path, revision, each):
+def test_revisions_that_rely_on_commits_give_the_same_rows_as_on_sqlite(
+    db, tmp_path, revision, each
+):
     plain = filled(sa.create_engine(f"sqlite:///{tmp_path}/plain", poolclass=sa.NullPool))
     for engine in (plain, db):
         run(engine, cents, revision, cents, transaction_per_migration=each)
@@ -147,7 +149,7 @@ def test_a_run_that_needs_no_commit_stays_atomic(db, revision):
 
 
 @blocking
-def test_the_commit_is_logged_and_keeps_the_lock(db, own_log):
+def test_implicit_commit_is_logged_and_keeps_the_migration_lock(db, own_log):
     def revision(op):
         writes(op)
         with pytest.raises(dqlite_dbapi.Timeout, match="another migration"):
@@ -161,7 +163,7 @@ def test_the_commit_is_logged_and_keeps_the_lock(db, own_log):
 
 @blocking
 @pytest.mark.parametrize("revision", [reads_after_its_own_write, seeds_twice])
-def test_an_engine_in_autocommit_mode(make_engine, tmp_path, revision):
+def test_autocommit_engine_gives_the_same_rows_as_on_sqlite(make_engine, tmp_path, revision):
     options = {"isolation_level": "AUTOCOMMIT", "poolclass": sa.NullPool}
     db, plain = make_engine(**options), sa.create_engine(f"sqlite:///{tmp_path}/plain", **options)
     for engine in (plain, db):
@@ -170,7 +172,7 @@ def test_an_engine_in_autocommit_mode(make_engine, tmp_path, revision):
 
 
 @blocking
-def test_an_engine_that_sends_its_own_begin(make_engine):
+def test_second_connections_work_with_an_engine_that_emits_its_own_begin(make_engine):
     db = make_engine()
     begin_by_oneself(db)
     run(filled(db), cents, rolls_back, reads, writes)
@@ -202,7 +204,7 @@ def test_a_session_that_stays_open_sees_each_revision(db):
 @pytest.mark.parametrize("revision", [swallowing(writes), rolls_back])
 @pytest.mark.parametrize("begin", ["begin", "begin_nested"])
 @pytest.mark.parametrize("is_early", [True, False])
-def test_a_dry_run_fails_and_is_not_committed(db, revision, begin, is_early):
+def test_dry_run_that_would_need_a_commit_fails_and_stores_nothing(db, revision, begin, is_early):
     with db.connect() as connection:
         if is_early:
             getattr(connection, begin)()
@@ -284,7 +286,7 @@ def end_as_caller(engine, caller, revisions, end):
 @blocking
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("caller", ["engine", "ddl", "option", "bare option"])
-def test_a_callers_rollback_and_commit_leave_the_rows_of_sqlite(db, tmp_path, caller, history):
+def test_callers_rollback_or_commit_gives_the_same_rows_as_on_sqlite(db, tmp_path, caller, history):
     revisions = HISTORIES[history]
     if (caller, history) in BETTER_THAN_SQLITE:
         wanted = "commit", BETTER_THAN_SQLITE[caller, history], []
@@ -369,14 +371,14 @@ def test_a_read_does_not_commit_what_env_py_has_written(db):
 
 
 @blocking
-def test_with_autocommit_false_a_release_is_no_commit(db, make_engine):
+def test_savepoint_release_does_not_commit_with_autocommit_false(db, make_engine):
     with pytest.raises(ZeroDivisionError):
         run(make_engine(connect_args={"autocommit": False}), steps(in_savepoint, looks, fails))
     assert rows(db) == [(1, 5)]
 
 
 @blocking
-def test_a_read_with_a_temporary_table_gets_a_commit_or_a_hint(db):
+def test_second_connection_with_a_temp_table_forces_a_commit_or_gets_a_hint(db):
     with db.connect() as second:
         second.exec_driver_sql("CREATE TEMP TABLE mine (n)")
         second.commit()
@@ -390,7 +392,7 @@ def test_a_read_with_a_temporary_table_gets_a_commit_or_a_hint(db):
 
 
 @blocking
-def test_an_answer_with_other_rows_than_on_sqlite_is_logged(db, caplog):
+def test_second_connection_read_that_differs_from_sqlite_is_logged(db, caplog):
     run(db, cents, steps(notes, looks), steps(cents, looks, looks))
     [told] = [each for each in caplog.messages if "second connection" in each]
     assert "sees the changes to items in 'upgrade 2 -> 3'" in told
@@ -432,7 +434,7 @@ def test_a_second_connection_cannot_overwrite_an_update_that_it_has_missed(db, r
     assert rows(db) == [(1, 501)]
 
 
-def test_a_raw_connection_is_not_supervised_after_its_return(db):
+def test_raw_connection_is_detached_from_the_migration_when_back_in_the_pool(db):
     run(db, steps(cents, writes_raw))
     with closing(db.raw_connection()) as first, closing(db.raw_connection()) as second:
         assert (first.executor.supervisor, second.executor.supervisor) == (None, None)
@@ -478,7 +480,7 @@ def test_a_second_connection_may_write_after_the_revision_has(db, revision):
 
 
 @blocking
-def test_a_commit_of_rows_in_one_transaction_needs_the_operators_consent(db, make_engine):
+def test_early_commit_under_transactional_ddl_needs_strict_migrations_false(db, make_engine):
     with pytest.raises(CommandError, match=r"can still roll back.*transactional_ddl=True"):
         run(db, cents, writes, transactional_ddl=True)
     lenient = make_engine("&strict_migrations=false")
@@ -491,7 +493,7 @@ def test_a_commit_of_rows_in_one_transaction_needs_the_operators_consent(db, mak
 
 
 @blocking
-def test_an_impl_class_with_one_transaction_commits_only_for_a_write(db, monkeypatch):
+def test_transactional_impl_commits_early_only_if_a_second_connection_writes(db, monkeypatch):
     monkeypatch.setattr("alembic.ddl.sqlite.SQLiteImpl.transactional_ddl", True)
     with pytest.raises(ZeroDivisionError):
         run(db, cents, reads, fails)
@@ -501,7 +503,7 @@ def test_an_impl_class_with_one_transaction_commits_only_for_a_write(db, monkeyp
 
 
 @blocking
-def test_env_py_in_autocommit_mode_needs_no_commit(db):
+def test_second_connection_sees_changes_when_env_py_uses_autocommit(db):
     with db.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         connection.exec_driver_sql("SELECT 1")
         run_revisions(connection, [cents, reads])
@@ -536,7 +538,7 @@ def test_a_read_in_another_thread_is_logged(db, caplog):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_a_keyword_of_a_trigger_is_no_changed_table(db):
+def test_sql_keyword_in_a_trigger_is_not_mistaken_for_a_changed_table(db):
     trigger = "CREATE TRIGGER x AFTER UPDATE ON items BEGIN SELECT RAISE(ABORT, '') WHERE 0; END"
     run(db, lambda op: op.execute(trigger), cents, lambda _: rows(db, "other a, other b ON 1"))
     assert rows(db) == [(1, 500)]
@@ -567,7 +569,7 @@ def test_a_second_connection_sees_the_revisions_in_a_callers_transaction(db):
 
 
 @blocking
-def test_a_blocking_run_answers_a_stream_of_an_asyncio_connection(db):
+def test_async_second_connection_sees_the_changes_of_a_sync_migration(db):
     async def read():
         async with create_async_engine(db.url, poolclass=sa.NullPool).connect() as second:
             query = sa.text("SELECT price FROM items WHERE id = :id")
@@ -581,7 +583,7 @@ def test_a_blocking_run_answers_a_stream_of_an_asyncio_connection(db):
 
 @pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
 @pytest.mark.parametrize("revision", [reads, swallowing(reads), swallowing(writes)])
-def test_the_dialects_named_dqlite_fail_instead(db, revision):
+def test_dqlite_scheme_refuses_a_second_connection_that_would_need_a_commit(db, revision):
     with pytest.raises(CommandError, match=r"second connection.*op\.get_bind\(\)"):
         run(db, cents, revision)
     assert rows(db) == [(1, 5)]
@@ -589,7 +591,7 @@ def test_the_dialects_named_dqlite_fail_instead(db, revision):
 
 
 @blocking
-def test_a_rollback_of_ddl_needs_the_operators_consent(db, make_engine):
+def test_revision_that_rolls_back_ddl_needs_strict_migrations_false(db, make_engine):
     def revision(op):
         cents(op)
         seeds_twice(op)

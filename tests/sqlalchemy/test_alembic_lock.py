@@ -91,7 +91,7 @@ def scheme(request):
 
 @pytest.mark.parametrize("options", WAYS)
 @pytest.mark.parametrize("name", HISTORIES)
-def test_three_instances_start_together(make_engine, name, options):
+def test_concurrent_upgrades_all_succeed_and_apply_each_revision_once(make_engine, name, options):
     engines = [make_engine(poolclass=sa.NullPool) for _ in range(3)]
     barrier = threading.Barrier(3)
 
@@ -271,7 +271,7 @@ def test_a_run_that_was_overtaken_after_a_rollback_cannot_go_on(db, lease_only):
     assert tables(db) == {"a", "c", "alembic_version"}
 
 
-def test_a_transaction_that_has_written_cannot_wait_for_a_run(db):
+def test_transaction_with_writes_gets_busy_while_another_migration_runs(db):
     def upgrade(op):
         with by_block(op), db.connect() as other:
             other.exec_driver_sql("INSERT INTO a VALUES (1)")
@@ -282,7 +282,7 @@ def test_a_transaction_that_has_written_cannot_wait_for_a_run(db):
     assert tables(db) == {"a", "alembic_version"}
 
 
-def test_members_of_another_program(url_for, scheme):
+def test_migration_lock_works_on_plain_libdqlite_members(url_for, scheme):
     with LocalCluster(1, launcher=plain()) as members:
         db = sa.create_engine(url_for(members.addresses, scheme), poolclass=sa.NullPool)
 
@@ -342,7 +342,7 @@ def begin_by_option(db):
 
 @pytest.mark.parametrize("options", WAYS)
 @pytest.mark.parametrize("recipe", [begin_exclusive, begin_by_option])
-def test_a_begin_of_the_application_waits_like_the_run(make_engine, recipe, options):
+def test_applications_own_begin_does_not_bypass_the_migration_lock(make_engine, recipe, options):
     db = recipe(make_engine("&busy_timeout=0.05"))
 
     def upgrade(_):
@@ -357,12 +357,12 @@ def test_a_begin_of_the_application_waits_like_the_run(make_engine, recipe, opti
 
 
 @pytest.mark.parametrize("timeout", [-1, "soon", None])
-def test_a_wrong_lock_timeout(db, timeout):
+def test_invalid_lock_timeout_is_refused(db, timeout):
     with pytest.raises(CommandError, match="dqlite_lock_timeout is"):
         run(db, [create("a")], dqlite_lock_timeout=timeout)
 
 
-def test_writers_are_waited_for(db, make_engine):
+def test_migration_waits_for_an_open_writer(db, make_engine):
     writer = make_engine().connect()
     writer.exec_driver_sql("CREATE TABLE theirs (n)")
     commit = threading.Timer(0.5, lambda: (writer.commit(), writer.close()))

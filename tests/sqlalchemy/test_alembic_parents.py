@@ -88,7 +88,7 @@ def grants(db):
 @pytest.mark.oldest
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
 @pytest.mark.parametrize("db", ["CASCADE", "SET NULL", "SET DEFAULT", "NO ACTION"], indirect=True)
-def test_the_error_names_the_rows_and_the_hint(db):
+def test_reusing_a_deleted_parent_key_fails_with_the_rows_and_a_hint(db):
     told = r"2 rows of grants with role IN \(2\) .* in roles.*delete or update these rows"
     with pytest.raises(sa.exc.IntegrityError, match=told):
         migrate(db, DELETE + ADMIN)
@@ -143,7 +143,7 @@ def test_the_error_names_the_rows_and_the_hint(db):
         [PAIRS.format("TEXT"), 'UPDATE p SET "b b" = "b b" - 1'],
     ],
 )
-def test_another_parent_fails_the_run(db, revisions):
+def test_migration_fails_if_child_rows_would_get_a_different_parent(db, revisions):
     with pytest.raises(sa.exc.IntegrityError, match="another parent"):
         migrate(db, *revisions)
     assert grants(db) == BEFORE
@@ -192,7 +192,7 @@ def test_another_parent_fails_the_run(db, revisions):
         [PAIRS.format("TEXT"), "REPLACE INTO p VALUES (1, 2, 'new')"],
     ],
 )
-def test_rows_stay_with_their_parent(db, revisions):
+def test_migration_may_replace_parent_rows_if_children_keep_the_same_parent(db, revisions):
     migrate(db, *revisions)
     assert grants(db) == BEFORE
 
@@ -216,12 +216,12 @@ def delete_in_block(op):
         ("PRAGMA foreign_keys = OFF;" + DELETE, [11, 12, 13]),
     ],
 )
-def test_each_hint_works(db, first, admins):
+def test_each_suggested_remedy_lets_a_parent_key_be_reused(db, first, admins):
     migrate(db, first, ADMIN, "INSERT INTO grants VALUES (13, 2)")
     assert [who for who, name in grants(db) if name == "admin"] == admins
 
 
-def test_a_delete_cascades_with_a_warning_after_an_earlier_off(db, own_log):
+def test_delete_cascades_and_warns_after_an_earlier_revision_disabled_keys(db, own_log):
     migrate(db, "PRAGMA foreign_keys = OFF", delete_in_block, ADMIN)
     assert grants(db) == BEFORE[:1]
     assert "an earlier revision has switched foreign keys off" in own_log.text
@@ -244,17 +244,17 @@ def in_block(text):
         f"DELETE FROM roles; {STAFF}; {GUEST}",
     ],
 )
-def test_children_outlast_a_replaced_parent_after_an_earlier_off(db, text):
+def test_replacing_a_parent_keeps_children_after_a_revision_disabled_keys(db, text):
     migrate(db, "PRAGMA foreign_keys = OFF", in_block(text))
     assert grants(db) == BEFORE
 
 
-def test_replace_may_rename_a_parent_after_an_earlier_off(db):
+def test_replace_may_rename_a_parent_after_an_earlier_revision_disabled_keys(db):
     migrate(db, "PRAGMA foreign_keys = OFF", "REPLACE INTO roles VALUES (2, 'visitor', NULL)")
     assert grants(db)[1:] == [(11, "visitor"), (12, "visitor")]
 
 
-def test_a_delete_cascades_after_an_earlier_on(db, make_engine):
+def test_delete_cascades_after_an_earlier_revision_enabled_foreign_keys(db, make_engine):
     migrate(make_engine("&foreign_keys=false"), "PRAGMA foreign_keys = ON", delete_in_block, ADMIN)
     assert grants(db) == BEFORE[:1]
 
@@ -265,7 +265,7 @@ def test_the_orphans_of_a_temporary_trigger_fail_the_run(db):
         migrate(db, trigger, "UPDATE roles SET note = 1")
 
 
-def test_results_of_statements_are_the_revisions_own(db):
+def test_parent_tracking_does_not_affect_rowcount_or_lastrowid(db):
     def revision(op):
         run = op.get_bind().exec_driver_sql
         assert run("DELETE FROM roles WHERE id = ?", [(1,), (2,)]).rowcount == 2
@@ -279,13 +279,15 @@ def test_results_of_statements_are_the_revisions_own(db):
 @pytest.mark.parametrize(
     ("revision", "told"), [(DELETE, "2 rows break"), (DELETE + ADMIN, "another parent")]
 )
-def test_an_operator_can_turn_the_errors_into_warnings(db, make_engine, own_log, revision, told):
+def test_strict_migrations_false_turns_foreign_key_errors_into_warnings(
+    db, make_engine, own_log, revision, told
+):
     migrate(make_engine("&foreign_keys=true&strict_migrations=false"), revision)
     assert (11, "guest") not in grants(db)
     assert told in own_log.text
 
 
-def test_only_changed_keys_are_logged_and_only_once(db):
+def test_parent_tracking_records_only_changed_keys_and_each_only_once(db):
     def revision(op):
         run = op.get_bind().exec_driver_sql
         for sql, rows in (
@@ -308,7 +310,9 @@ def test_only_changed_keys_are_logged_and_only_once(db):
     [("INT", 1, "TEXT", "'01'"), ("TEXT", 1, "", 1), ("TEXT COLLATE NOCASE", "'a'", "TEXT", "'A'")],
 )
 @pytest.mark.parametrize("columns", ["k", "k, n"])
-def test_an_orphan_is_remembered_however_its_key_compares(db, parent, key, child, value, columns):
+def test_reused_parent_key_is_detected_with_any_affinity_or_collation(
+    db, parent, key, child, value, columns
+):
     tables = f"""
     CREATE TABLE p (k {parent}, n INT, name TEXT UNIQUE, PRIMARY KEY ({columns}));
     CREATE TABLE c (k {child}, n INT, FOREIGN KEY ({columns}) REFERENCES p);
@@ -334,7 +338,7 @@ def test_orphans_are_found_by_the_index_of_the_child(db, monkeypatch):
     migrate(db, "CREATE INDEX i ON grants (role);" + DELETE, explain, GUEST)
 
 
-def test_many_parents_are_followed_by_index(db):
+def test_replacing_many_parent_rows_finishes_and_keeps_their_children(db):
     """If each row caused a scan, this would take minutes."""
     numbers = "WITH n(i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM n LIMIT 50000)"
     migrate(

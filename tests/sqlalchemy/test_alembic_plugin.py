@@ -36,7 +36,7 @@ def test_the_dialect_does_not_import_alembic(url):
     ) == ["7", "False"]
 
 
-def test_the_package_has_its_names_and_modules():
+def test_package_exposes_its_public_names_and_submodules():
     assert output(
         "import sqlalchemy_dqlite as p",
         "print(set(p.__all__) <= set(dir(p)), hasattr(p, 'other'), p.locks.lock is p.lock)",
@@ -44,13 +44,13 @@ def test_the_package_has_its_names_and_modules():
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
-def test_a_connection_that_is_made_before_alembic_is_imported(members, url_for, scheme):
+def test_connection_made_before_importing_alembic_gets_dqlite_support(members, url_for, scheme):
     connect = f"connection = sa.create_engine({url_for(members.addresses, scheme)!r}).connect()"
     found = output(connect, IMPL.format("connection"), SQLITE, "connection.invalidate()")
     assert found == ["DqliteImpl", "SQLiteImpl"]
 
 
-def test_an_alembic_that_loads_no_plugins(members, url_for):
+def test_dqlite_support_is_used_even_if_alembic_loads_no_plugins(members, url_for):
     create = f"engine = sa.create_engine({url_for(members.addresses, 'sqlite+dqlite')!r})"
     connect = "import alembic; connection = engine.connect()"
     found = output(
@@ -67,11 +67,11 @@ def test_an_alembic_that_loads_no_plugins(members, url_for):
         "dialect=__import__('sqlalchemy_dqlite').SqliteDqliteDialect()",
     ],
 )
-def test_offline_mode(argument):
+def test_offline_mode_uses_the_dqlite_impl(argument):
     assert output(IMPL.format(argument + ", opts={'as_sql': True}")) == ["DqliteImpl"]
 
 
-def test_new_arguments_of_alembic_reach_it_for_other_databases():
+def test_patched_alembic_methods_forward_unknown_arguments_for_other_databases():
     assert output(
         """
         from types import SimpleNamespace

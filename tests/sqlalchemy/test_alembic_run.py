@@ -143,7 +143,9 @@ def test_the_last_revision_may_commit(db, options):
     ids=lambda setting: "recipe" if "recipe" in setting else str(setting),
 )
 @pytest.mark.parametrize("members", ["cluster"], indirect=True)  # for the stale reads
-def test_however_the_engine_begins_transactions(make_engine, setting, options):
+def test_migrations_are_stored_with_any_transaction_setting_of_the_engine(
+    make_engine, setting, options
+):
     setting = dict(setting)
     recipe = setting.pop("recipe", id)
     db = make_engine(**setting)
@@ -195,7 +197,7 @@ def test_a_rollback_of_a_new_table_fails_the_run(db):
     assert stored(db) == ("1", {"a": 0})
 
 
-def test_a_failed_run_says_what_is_stored(db, own_log):
+def test_failed_run_logs_which_revisions_are_stored(db, own_log):
     def revision(op):
         commit_method(op)
         raise RuntimeError
@@ -230,7 +232,7 @@ def test_a_failed_run_leaves_the_callers_own_writes_to_the_caller(db):
 
 @pytest.mark.parametrize("suffix", ["", "&foreign_keys=true"])
 @pytest.mark.parametrize("work", ["some", "none", "failing"])
-def test_inside_savepoints_of_the_caller(make_engine, suffix, work):
+def test_migration_inside_the_callers_savepoints_can_be_rolled_back(make_engine, suffix, work):
     db = make_engine(suffix)
     run(db, table("a"))
     more = {"some": [table("b")], "none": [], "failing": [table("b"), table("b")]}[work]
@@ -244,7 +246,7 @@ def test_inside_savepoints_of_the_caller(make_engine, suffix, work):
     assert stored(db) == ("1", {"a": 0})
 
 
-def test_an_autocommit_block_in_a_transaction_of_the_caller(db):
+def test_autocommit_block_works_inside_the_callers_transaction(db):
     with db.begin() as connection:
         run_revisions(connection, [table("a"), in_block, table("b")])
     assert stored(db) == ("3", {"a": 2, "b": 0})
@@ -263,7 +265,9 @@ def test_an_autocommit_block_does_not_commit_a_dry_run(db, own_log):
 
 @blocking
 @pytest.mark.parametrize("is_on", [False, True])
-def test_the_warning_of_keys_that_are_off_waits_for_the_runs_end(make_engine, own_log, is_on):
+def test_foreign_keys_off_warning_reflects_the_setting_after_the_migration(
+    make_engine, own_log, is_on
+):
     db = make_engine()
     with db.connect() as connection:
         connection.exec_driver_sql(f"PRAGMA foreign_keys = {is_on}")
@@ -316,7 +320,7 @@ def family(db, work):
 
 
 @pytest.mark.parametrize("work", [backfill, rebuild, switch_keys])
-def test_a_block_that_needs_no_commit_can_be_rolled_back(make_engine, work):
+def test_autocommit_block_that_needs_no_commit_can_be_rolled_back(make_engine, work):
     db = make_engine("&foreign_keys=true")
     with db.connect() as connection, connection.begin() as trial:
         run_revisions(connection, family(db, work))
@@ -324,7 +328,7 @@ def test_a_block_that_needs_no_commit_can_be_rolled_back(make_engine, work):
     assert stored(db) == (None, {})
 
 
-def test_a_block_that_switches_keys_on_gets_their_actions(db):
+def test_autocommit_block_that_enables_foreign_keys_cascades_deletes(db):
     def work(op, _):
         op.execute("PRAGMA foreign_keys = ON")
         op.execute("DELETE FROM a")
@@ -334,7 +338,7 @@ def test_a_block_that_switches_keys_on_gets_their_actions(db):
     assert stored(db) == ("2", {"a": 0, "c": 0})
 
 
-def test_a_block_switches_off_the_keys_that_the_callers_writes_have_left_on(make_engine):
+def test_autocommit_block_can_disable_foreign_keys_after_the_caller_has_written(make_engine):
     db = make_engine("&foreign_keys=true")
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE theirs (n)")
@@ -355,7 +359,9 @@ def test_a_block_commits_once_a_revision_has_ended_the_callers_transaction(db):
 @pytest.mark.parametrize(
     ("work", "a", "c"), [(cascade, 0, 0), (own_transaction, 1, 1), (second_connection, 2, 1)]
 )
-def test_a_block_that_needs_a_commit_gets_it_from_the_caller(make_engine, own_log, work, a, c):
+def test_autocommit_block_commits_the_callers_transaction_if_needed_and_warns(
+    make_engine, own_log, work, a, c
+):
     db = make_engine("&foreign_keys=true&busy_timeout=0.05")
     with db.begin() as connection:
         run_revisions(connection, family(db, work))
@@ -375,7 +381,7 @@ def test_no_block_commits_a_dry_run_that_begins_after_configure(make_engine):
 
 
 @blocking
-def test_a_dry_run_with_a_begin_statement(db):
+def test_dry_run_started_with_a_raw_begin_stores_nothing(db):
     with db.connect() as connection:
         context = configure(connection, [table("a")])
         connection.exec_driver_sql("BEGIN")
@@ -386,7 +392,7 @@ def test_a_dry_run_with_a_begin_statement(db):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_begin_transaction_commits_what_env_py_has_begun_and_never_ends(db, fails):
+def test_begin_transaction_commits_a_transaction_that_env_py_left_open(db, fails):
     with suppress(RuntimeError), db.connect() as connection:
         context = configure(connection, [table("a")])
         connection.begin()
@@ -415,7 +421,7 @@ def test_a_revision_that_commits_a_dry_run_is_named(db, own_log, revision):
 @ways
 @pytest.mark.parametrize("has_block", [False, True], ids=["bare", "begin_transaction"])
 @pytest.mark.parametrize("begin", ["begin", "begin_nested"])
-def test_a_transaction_begun_after_configure_is_the_callers(db, options, has_block, begin):
+def test_caller_controls_a_transaction_begun_after_configure(db, options, has_block, begin):
     for end, expected in (("rollback", (None, {})), ("commit", ("2", {"a": 0, "b": 0}))):
         with db.connect() as connection:
             context = configure(connection, [table("a"), table("b")], **options)
@@ -429,7 +435,7 @@ def test_a_transaction_begun_after_configure_is_the_callers(db, options, has_blo
 
 
 @blocking
-def test_a_dry_run_with_run_sync(db, members, url_for):
+def test_async_dry_run_with_run_sync_stores_nothing(db, members, url_for):
     async def dry_run():
         engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
         async with engine.connect() as connection:
@@ -521,7 +527,7 @@ def test_env_py_may_roll_back_for_a_dry_run(migrations, db):
 
 
 @blocking
-def test_env_py_without_begin_transaction(migrations, db):
+def test_env_py_without_begin_transaction_still_commits(migrations, db):
     migrations.add('op.execute("CREATE TABLE a (n)")')
     edit_env(migrations, "with context.begin_transaction():", "if True:")
     command.upgrade(migrations.config, "head")
@@ -530,7 +536,7 @@ def test_env_py_without_begin_transaction(migrations, db):
 
 @blocking
 @pytest.mark.parametrize("setting", ["transaction_per_migration=True", "transactional_ddl=False"])
-def test_the_other_commands(migrations, db, setting):
+def test_ensure_version_stamp_and_downgrade_store_their_changes(migrations, db, setting):
     migrations.configure(setting)
     migrations.add('op.execute("CREATE TABLE a (n)")', 'op.execute("DROP TABLE a")')
     migrations.add("pass", "op.get_bind().commit()")
@@ -546,7 +552,7 @@ def test_the_other_commands(migrations, db, setting):
 
 
 @blocking
-def test_several_databases(tmp_path, url, database, scheme):
+def test_multidb_template_migrates_both_databases_or_neither(tmp_path, url, database, scheme):
     migrations = Migrations(tmp_path, url, "multidb")
     urls = [url.replace(database, database + name) for name in ("1", "2")]
     for name, each in zip(("engine1", "engine2"), urls, strict=True):
@@ -572,7 +578,7 @@ def test_several_databases(tmp_path, url, database, scheme):
 
 
 @pytest.mark.parametrize("is_in_transaction", [False, True])
-def test_several_runs_on_one_connection(db, is_in_transaction):
+def test_several_migration_runs_can_share_one_connection(db, is_in_transaction):
     with db.connect() as connection:
         if is_in_transaction:
             connection.begin()
@@ -591,12 +597,12 @@ def test_a_revision_that_closes_its_connection_fails_the_run(db):
 
 
 @blocking
-def test_a_run_inside_run_transaction(db):
+def test_migration_works_inside_run_transaction(db):
     run_transaction(db, lambda connection: run_revisions(connection, [table("a")]))
     assert stored(db) == ("1", {"a": 0})
 
 
-def test_the_connection_is_as_before_afterwards(db):
+def test_connection_state_is_restored_after_a_migration(db):
     with db.connect() as connection:
         run_revisions(connection, [table("a"), in_block])
         driver = connection.connection.driver_connection
@@ -648,7 +654,7 @@ def test_an_error_of_a_second_connection_names_its_cause(make_engine, sql):
     "revision",
     [lambda op: op.execute("SELECT * FROM missing"), lambda op: op.drop_column("a", "missing")],
 )
-def test_an_error_of_the_runs_own_connection_does_not(db, revision):
+def test_error_on_the_migration_connection_has_no_second_connection_hint(db, revision):
     with pytest.raises(sa.exc.OperationalError, match="no such") as caught:
         run(db, table("a"), revision)
     assert "second connection" not in str(caught.value) + caught.value.orig.details
@@ -667,7 +673,7 @@ def second_history(db):
     return lambda _: run(db, table("b"), version_table="second", dqlite_lock_timeout=1)
 
 
-def test_a_second_history_in_an_autocommit_block_runs_under_the_first_ones_lock(db):
+def test_nested_migration_in_an_autocommit_block_shares_the_outer_lock(db):
     def revision(op):
         with op.get_context().autocommit_block():
             second_history(db)(op)
@@ -676,7 +682,7 @@ def test_a_second_history_in_an_autocommit_block_runs_under_the_first_ones_lock(
     assert stored(db) == ("3", {"a": 0, "b": 0, "c": 0, "second": 1})
 
 
-def test_a_second_history_on_the_same_connection(db):
+def test_nested_migration_works_on_the_same_connection(db):
     def revision(op):
         run_revisions(op.get_bind(), [table("b"), in_block], version_table="second")
 
@@ -684,7 +690,7 @@ def test_a_second_history_on_the_same_connection(db):
     assert stored(db) == ("3", {"a": 2, "b": 0, "c": 0, "second": 1})
 
 
-def test_a_second_history_does_not_wait_for_the_first_ones_transaction(db):
+def test_nested_migration_on_another_connection_fails_instead_of_deadlocking(db):
     with pytest.raises(CommandError, match=r"another migration.*op\.get_bind\(\)"):
         run(db, table("a"), second_history(db))
     assert stored(db) == (None, {})
@@ -727,7 +733,7 @@ def free_pages(db):
 
 
 @ways
-def test_vacuum_follows_the_commit(db, options):
+def test_vacuum_in_a_revision_is_deferred_until_after_the_commit(db, options):
     def shrink(op):
         op.execute("DELETE FROM a")
         op.execute("VACUUM")
@@ -747,7 +753,7 @@ def test_vacuum_follows_the_commit(db, options):
 
 
 @blocking
-def test_vacuum_in_an_offline_script(migrations, db):
+def test_vacuum_works_in_an_offline_script(migrations, db):
     statements = ("CREATE TABLE a (n)", FILL, "DELETE FROM a", "VACUUM")
     migrations.add("\n".join(f"op.execute({sql!r})" for sql in statements))
     command.upgrade(migrations.config, "head", sql=True)

@@ -31,7 +31,7 @@ def names(db):
         return connection.scalars(sa.select(ITEMS.c.name).order_by(ITEMS.c.name)).all()
 
 
-def test_commit_and_rollback(items):
+def test_only_committed_rows_are_stored(items):
     with items.connect() as connection:
         connection.execute(ITEMS.insert(), {"name": "kept"})
         connection.commit()
@@ -58,7 +58,7 @@ def test_sql_without_a_statement_does_nothing(items, sql):
     assert names(items) == ["a"]
 
 
-def test_savepoints(items):
+def test_savepoint_rollback_undoes_only_its_own_changes(items):
     with items.begin() as connection:
         connection.execute(ITEMS.insert(), {"name": "a"})
         with connection.begin_nested() as savepoint:
@@ -71,7 +71,7 @@ def test_savepoints(items):
     assert names(items) == ["a", "c"]
 
 
-def test_savepoint_first_then_rollback_of_all(items):
+def test_rollback_undoes_a_released_savepoint_that_began_the_transaction(items):
     with items.connect() as connection:
         with connection.begin_nested():
             connection.execute(ITEMS.insert(), {"name": "a"})
@@ -79,7 +79,7 @@ def test_savepoint_first_then_rollback_of_all(items):
     assert names(items) == []
 
 
-def test_reading_first_does_not_spoil_a_later_write(items):
+def test_write_succeeds_after_a_read_and_another_connections_commit(items):
     with items.connect() as reader:
         assert reader.execute(sa.select(ITEMS)).all() == []
         with items.begin() as writer:
@@ -89,7 +89,7 @@ def test_reading_first_does_not_spoil_a_later_write(items):
     assert names(items) == ["other", "own"]
 
 
-def test_autocommit(items):
+def test_autocommit_connection_stores_writes_immediately(items):
     with items.connect() as connection:
         connection.execution_options(isolation_level="AUTOCOMMIT")
         assert connection.get_isolation_level() == "AUTOCOMMIT"
@@ -111,26 +111,26 @@ def test_isolation_level_is_reset_in_the_pool(make_engine):
 @pytest.mark.parametrize(
     "options", [{"isolation_level": "AUTOCOMMIT"}, {"connect_args": {"autocommit": True}}]
 )
-def test_autocommit_engine(items, make_engine, options):
+def test_autocommit_engine_stores_writes_immediately(items, make_engine, options):
     with make_engine(**options).connect() as connection:
         assert connection.get_isolation_level() == "AUTOCOMMIT"
         connection.execute(ITEMS.insert(), {"name": "at once"})
     assert names(items) == ["at once"]
 
 
-def test_skip_autocommit_rollback(make_engine):
+def test_skip_autocommit_rollback_option_is_accepted(make_engine):
     db = make_engine(isolation_level="AUTOCOMMIT", skip_autocommit_rollback=True)
     with db.connect() as connection:
         assert connection.scalar(sa.text("SELECT 1")) == 1
 
 
-def test_unknown_isolation_level(make_engine):
+def test_unknown_isolation_level_is_refused(make_engine):
     with pytest.raises(ArgumentError):
         make_engine(isolation_level="REPEATABLE READ").connect()
 
 
 @pytest.mark.parametrize(("option", "enforced"), [("", False), ("&foreign_keys=true", True)])
-def test_foreign_keys(items, make_engine, option, enforced):
+def test_foreign_keys_are_enforced_only_with_the_url_option(items, make_engine, option, enforced):
     orphan = {"name": "orphan", "parent": 77}
     with make_engine(option).connect() as connection:
         if enforced:
@@ -140,13 +140,13 @@ def test_foreign_keys(items, make_engine, option, enforced):
             connection.execute(ITEMS.insert(), orphan)
 
 
-def test_version_is_the_servers(db):
+def test_server_version_info_is_the_servers_sqlite_version(db):
     with db.connect() as connection:
         text = connection.scalar(sa.text("SELECT sqlite_version()"))
     assert ".".join(map(str, db.dialect.server_version_info)) == text
 
 
-def test_returning_is_used(items):
+def test_dialect_declares_returning_support_and_reports_the_inserted_key(items):
     with items.begin() as connection:
         dialect = items.dialect
         assert dialect.insert_returning
@@ -156,7 +156,7 @@ def test_returning_is_used(items):
         assert result.inserted_primary_key == (1,)
 
 
-def test_upsert(items):
+def test_upsert_ignores_or_updates_a_conflicting_row(items):
     row = insert(ITEMS).values(id=1, name="old")
     with items.begin() as connection:
         connection.execute(row)
@@ -166,7 +166,7 @@ def test_upsert(items):
     assert names(items) == ["older"]
 
 
-def test_replacing_rows(items):
+def test_insert_or_replace_overwrites_existing_rows(items):
     with items.begin() as connection:
         connection.execute(ITEMS.insert(), {"id": 1, "name": "old"})
         replace = ITEMS.insert().prefix_with("OR REPLACE")
@@ -174,7 +174,7 @@ def test_replacing_rows(items):
     assert names(items) == ["new", "two"]
 
 
-def test_upsert_of_many(items):
+def test_bulk_upsert_updates_the_conflicting_rows(items):
     rows = [{"id": number, "name": f"{number:03}"} for number in range(1, 101)]
     statement = insert(ITEMS)
     statement = statement.on_conflict_do_update(
@@ -186,7 +186,7 @@ def test_upsert_of_many(items):
     assert names(items) == [f"{n:03}" for n in range(51, 101)] + [f"n{n:03}" for n in range(1, 51)]
 
 
-def test_many_rows_in_one_statement(items):
+def test_bulk_insert_and_update_report_the_full_rowcount(items):
     rows = [{"id": number, "name": str(number)} for number in range(1, 2501)]
     with items.begin() as connection:
         assert connection.execute(ITEMS.insert(), rows).rowcount == 2500
@@ -214,7 +214,7 @@ def test_a_closed_driver_connection_is_a_disconnect(make_engine):
         assert connection.scalar(sa.text("SELECT 1")) == 1
 
 
-def test_ping(db):
+def test_ping_succeeds_on_a_live_connection(db):
     driver_connection = db.raw_connection()
     assert db.dialect.do_ping(driver_connection.dbapi_connection)
     driver_connection.close()
@@ -229,7 +229,9 @@ def test_ping(db):
         ("", {"dqlite_exactly_once": True}),
     ],
 )
-def test_own_statements_take_no_lock(items, make_engine, suffix, options):
+def test_reflection_and_ping_take_no_write_lock_with_begin_immediate(
+    items, make_engine, suffix, options
+):
     with items.begin() as writer:
         writer.execute(ITEMS.insert(), {"name": "uncommitted"})
         db = make_engine(

@@ -28,7 +28,7 @@ class Mail(Job):
     id: Mapped[int] = mapped_column(sa.ForeignKey("job.id"), primary_key=True)
 
 
-def test_names_tables_and_classes(db):
+def test_wait_for_change_accepts_names_tables_and_mapped_classes(db):
     Base.metadata.create_all(db)
     kinds = ["job", Job.__table__, Job, Mail, sa.table("mail")]
     for table, expected in ((Job.__table__, kinds[:4]), (Mail.__table__, kinds[2:])):
@@ -40,7 +40,7 @@ def test_names_tables_and_classes(db):
     assert db.pool.checkedout() == 0
 
 
-def test_wrong_calls(db):
+def test_wait_for_change_refuses_bad_arguments_and_open_transactions(db):
     with pytest.raises(sa.exc.ProgrammingError, match="no such table: job"):
         wait_for_change(db, Job)
     with pytest.raises(sa.exc.ArgumentError, match="names, tables and mapped classes"):
@@ -53,7 +53,7 @@ def test_wrong_calls(db):
             wait_for_change(connection, Job)
 
 
-def test_asyncio(single, url_for):
+def test_async_wait_for_change_wakes_on_a_commit_and_can_be_cancelled(single, url_for):
     async def main():
         engine = create_async_engine(url_for(single.addresses, "dqlite+aio"))
         async with engine.connect() as connection:

@@ -97,7 +97,7 @@ def table_of(*kinds):
 
 
 @pytest.mark.slow
-def test_every_exported_type(connection):
+def test_every_sqlalchemy_type_round_trips_and_reflects_without_a_diff(connection):
     metadata = sa.MetaData()
     for number, (name, kind) in enumerate(EXPORTED.items()):
         values = next(found for base, found in VALUES.items() if isinstance(kind, base))
@@ -125,11 +125,11 @@ def test_long_json_numbers_stay_json(make_engine):
 
 
 @pytest.mark.parametrize(("kind", "value"), [(sa.BINARY(3), b"007"), (sa.UUID, NUMBERS[0])])
-def test_a_cast_makes_no_number(connection, kind, value):
+def test_cast_to_binary_or_uuid_keeps_values_that_look_like_numbers(connection, kind, value):
     assert connection.scalar(sa.select(sa.cast(value, kind))) == value
 
 
-def test_columns_of_earlier_releases(connection):
+def test_uuid_and_binary_columns_of_earlier_releases_still_work(connection):
     connection.exec_driver_sql("CREATE TABLE t (a UUID, b BINARY(16), c VARBINARY(9))")
     table, row = table_of(sa.UUID, BinaryUuid, sa.VARBINARY(9)), (PLAIN, NUMBERS[0], b"007")
     connection.execute(table.insert().values(row))
@@ -141,7 +141,7 @@ def test_columns_of_earlier_releases(connection):
 
 
 @pytest.mark.parametrize("kind", [sa.UUID, sa.Uuid, Token])
-def test_a_column_declared_uuid_refuses_what_it_would_destroy(connection, kind):
+def test_column_declared_uuid_refuses_values_that_would_be_stored_as_numbers(connection, kind):
     connection.exec_driver_sql("CREATE TABLE t (a UUID UNIQUE, b CHAR(32))")
     table = table_of(kind, kind)
     connection.execute(table.insert(), {"a": PLAIN, "b": NUMBERS[0]})
@@ -176,7 +176,7 @@ def test_a_uuid_that_is_only_compared_is_not_refused(connection):
     assert connection.scalars(sa.select(table.c.a)).all() == [PLAIN, PLAIN]
 
 
-def test_a_type_that_the_program_registers_later(connection, monkeypatch):
+def test_reflection_uses_a_custom_type_registered_after_connecting(connection, monkeypatch):
     table = table_of(Document)
     table.create(connection)
     assert differences(connection, table.metadata) == []

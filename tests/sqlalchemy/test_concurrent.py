@@ -77,7 +77,9 @@ def flush_one(session):
         ("", {"dqlite_begin": "concurrent"}),
     ],
 )
-def test_a_request_that_waits_after_its_flush_blocks_nobody(make_engine, other, query, options):
+def test_session_that_is_idle_after_a_flush_does_not_block_other_writers(
+    make_engine, other, query, options
+):
     engine = make_engine(query, execution_options=options)
     with Session(engine) as waiting:
         key = flush_one(waiting)
@@ -163,7 +165,9 @@ def test_a_migration_keeps_the_lock(make_engine, other, has_written):
     ],
 )
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_run_transaction_ends_under_the_lock(make_engine, other, query, options, arguments):
+def test_run_transaction_takes_the_write_lock_after_repeated_conflicts(
+    make_engine, other, query, options, arguments
+):
     seen = []
 
     def work(session):
@@ -177,7 +181,7 @@ def test_run_transaction_ends_under_the_lock(make_engine, other, query, options,
     assert (seen, numbers(other)) == ([0, 1, 2], [12])
 
 
-def test_run_transaction_repeats_with_asyncio(single, url_for, other):
+def test_async_run_transaction_retries_after_a_conflict(single, url_for, other):
     seen = []
 
     async def work(session):
@@ -220,7 +224,9 @@ def test_a_conflict_in_one_database_commits_in_neither(single, database, create,
 
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("retries", [0, None])
-def test_only_a_begin_that_would_be_retried_says_so(make_engine, other, exactly_once, retries):
+def test_begin_is_marked_as_retryable_only_if_retries_are_enabled(
+    make_engine, other, exactly_once, retries
+):
     engine, sent = make_engine(CONCURRENT), []
     with engine.connect() as connection:
         connection.connection.driver_connection.set_trace_callback(sent.append)

@@ -61,7 +61,9 @@ def claim_job(session):
         (claim_job, IN_TURN, "SELECT sum(is_taken) FROM job", REQUESTS),
     ],
 )
-def test_all_requests_commit(single, database, sessions, work, results, query, stored):
+def test_requests_that_write_the_same_row_all_commit_without_retries(
+    single, database, sessions, work, results, query, stored
+):
     def request():
         with sessions.begin() as session:
             return work(session)

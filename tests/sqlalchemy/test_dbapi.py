@@ -54,7 +54,7 @@ def test_transactions_begin_with_the_first_write(items):
 
 
 @pytest.mark.parametrize("mode", ["deferred", "immediate", "exclusive"])
-def test_begin_mode(items, mode):
+def test_dqlite_begin_makes_the_first_read_open_a_transaction(items, mode):
     with items.connect().execution_options(dqlite_begin=mode) as connection:
         read(connection)
         assert is_open(connection)
@@ -73,13 +73,13 @@ def test_immediate_keeps_other_writers_out(items, make_engine):
     assert not caught.value.connection_invalidated
 
 
-def test_begin_mode_of_an_engine(items):
+def test_dqlite_begin_can_be_set_on_an_engine(items):
     with items.execution_options(dqlite_begin="immediate").connect() as connection:
         read(connection)
         assert is_open(connection)
 
 
-def test_read_only(items, make_engine):
+def test_read_only_transaction_keeps_its_snapshot_and_refuses_writes(items, make_engine):
     other = make_engine()
     with items.connect().execution_options(dqlite_read_only=True) as connection:
         assert read(connection) == ["old"]
@@ -95,7 +95,7 @@ def test_read_only(items, make_engine):
         assert read(connection) == ["new", "again"]
 
 
-def test_linearizable_reads(items):
+def test_linearizable_reads_can_be_set_per_statement_or_connection(items):
     with items.connect() as connection:
         statement = sa.select(ITEMS.c.name)
         strict = statement.execution_options(dqlite_consistency="linearizable")
@@ -105,7 +105,7 @@ def test_linearizable_reads(items):
         assert connection.scalars(statement).all() == ["old"]
 
 
-def test_a_session_reads_copies_and_sees_its_own_writes(items):
+def test_session_consistency_reads_its_own_writes(items):
     with items.connect().execution_options(dqlite_consistency="session") as connection:
         for name in ("one", "two"):
             connection.execute(ITEMS.update().values(name=name))
@@ -114,7 +114,7 @@ def test_a_session_reads_copies_and_sees_its_own_writes(items):
             assert read(connection) == [name]
 
 
-def test_staleness_of_a_statement(items, make_engine):
+def test_staleness_of_zero_returns_the_newest_rows(items, make_engine):
     """Rows may be old, but need not be; and an age that no copy can promise means the newest."""
     with items.connect() as connection, make_engine().begin() as writer:
         writer.execute(ITEMS.update().values(name="new"))
@@ -125,7 +125,7 @@ def test_staleness_of_a_statement(items, make_engine):
             assert set(found) <= expected
 
 
-def test_staleness_of_a_statement_ends_with_it(make_engine):
+def test_per_statement_staleness_does_not_change_the_connection(make_engine):
     engine = make_engine("&consistency=stale&staleness=5")
     with engine.connect() as connection:
         connection.execute(sa.select(1), execution_options={"dqlite_staleness": 3600}).all()
@@ -133,7 +133,9 @@ def test_staleness_of_a_statement_ends_with_it(make_engine):
 
 
 @pytest.mark.parametrize("from_url", [False, True], ids=["option", "url"])
-def test_a_transaction_reads_the_newest_rows(items, make_engine, from_url):
+def test_write_transaction_reads_the_newest_rows_despite_stale_consistency(
+    items, make_engine, from_url
+):
     stale = make_engine("&consistency=stale" if from_url else "")
     if not from_url:
         stale = stale.execution_options(dqlite_consistency="stale")
@@ -156,12 +158,12 @@ def test_a_transaction_reads_the_newest_rows(items, make_engine, from_url):
         {"dqlite_consistency": "eventual"},
     ],
 )
-def test_bad_options(items, options):
+def test_invalid_execution_options_are_refused(items, options):
     with items.connect() as connection, pytest.raises(ArgumentError):
         read(connection.execution_options(**options))
 
 
-def test_options_are_for_the_start_of_a_transaction(items):
+def test_begin_mode_cannot_change_inside_a_transaction(items):
     with items.connect() as connection:
         read(connection)
         with pytest.raises(sa.exc.InvalidRequestError):
@@ -179,7 +181,7 @@ def test_exactly_once_leaves_a_token(items):
     assert tokens == 1
 
 
-def test_isolation_levels(items):
+def test_isolation_level_can_be_set_and_is_reset_by_the_pool(items):
     with items.connect() as connection:
         for level in ("READ UNCOMMITTED", "AUTOCOMMIT", "SERIALIZABLE"):
             connection.execution_options(isolation_level=level)
@@ -192,7 +194,7 @@ def test_isolation_levels(items):
         assert connection.get_isolation_level() == "SERIALIZABLE"
 
 
-def test_returning_in_autocommit(items):
+def test_insert_returning_works_in_autocommit_mode(items):
     with items.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         statement = ITEMS.insert().returning(ITEMS.c.id)
         assert connection.scalar(statement, {"name": "x"}) == 2
@@ -207,7 +209,7 @@ def test_many_rows_go_in_few_statements(items):
     assert len([text for text in sent if text.startswith("INSERT")]) < 5
 
 
-def test_a_schema_is_another_database(items):
+def test_other_schemas_are_unsupported_unless_translated_away(items):
     elsewhere = sa.Table("items", sa.MetaData(), sa.Column("id", sa.Integer), schema="other")
     with items.connect() as connection:
         for statement in (sa.select(elsewhere), sa.schema.CreateTable(elsewhere)):
@@ -230,7 +232,7 @@ def test_sql_of_other_databases_is_a_syntax_error(items, statement):
         connection.execute(statement)
 
 
-def test_main_is_a_schema(items):
+def test_main_is_the_only_schema(items):
     main = ITEMS.to_metadata(sa.MetaData(), schema="main")
     with items.connect() as connection:
         assert connection.scalars(sa.select(main.c.name)).all() == ["old"]
@@ -239,7 +241,7 @@ def test_main_is_a_schema(items):
     assert not inspector.has_table("items", schema="other")
 
 
-def test_streaming(items):
+def test_streamed_result_survives_another_query_on_its_connection(items):
     with items.begin() as connection:
         connection.execute(ITEMS.insert(), [{"name": "x" * 50} for _ in range(2000)])
     with items.connect() as connection:
@@ -249,7 +251,7 @@ def test_streaming(items):
         assert sum(1 for _ in result) == 2000
 
 
-def test_raw_connections(items):
+def test_raw_connection_exposes_the_drivers_errors_and_attributes(items):
     raw = items.raw_connection()
     with pytest.raises(items.dialect.loaded_dbapi.IntegrityError):
         raw.dbapi_connection.execute("INSERT INTO items VALUES (1, 'twice')")

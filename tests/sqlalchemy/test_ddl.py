@@ -44,7 +44,7 @@ def test_columns_are_declared_as_for_sqlite(db, table):
     assert own == str(CreateTable(table).compile(dialect=sqlite.dialect()))
 
 
-def test_values_come_back(db, table):
+def test_values_of_all_column_types_round_trip(db, table):
     row = {name: value for name, (_, value) in VALUES.items()}
     table.metadata.create_all(db)
     with db.begin() as connection:
@@ -52,7 +52,7 @@ def test_values_come_back(db, table):
         assert dict(connection.execute(sa.select(table)).mappings().one()) == {"id": 1, **row}
 
 
-def test_nulls_come_back(db, table):
+def test_nulls_of_all_column_types_round_trip(db, table):
     row = dict.fromkeys(VALUES, sa.null())
     table.metadata.create_all(db)
     with db.begin() as connection:
@@ -61,7 +61,7 @@ def test_nulls_come_back(db, table):
 
 
 @pytest.mark.parametrize("prefix", ["sqlite", "dqlite"])
-def test_table_options_by_either_prefix(db, prefix):
+def test_table_options_accept_the_sqlite_or_dqlite_prefix(db, prefix):
     table = sa.Table(
         "t",
         sa.MetaData(),
@@ -76,7 +76,7 @@ def test_table_options_by_either_prefix(db, prefix):
 
 
 @pytest.mark.parametrize("prefix", ["sqlite", "dqlite"])
-def test_partial_index_by_either_prefix(db, prefix):
+def test_partial_index_accepts_the_sqlite_or_dqlite_prefix(db, prefix):
     table = sa.Table("t", sa.MetaData(), sa.Column("n", sa.Integer))
     index = sa.Index("i", table.c.n, **{f"{prefix}_where": table.c.n > 5})
     assert "WHERE n > 5" in str(CreateIndex(index).compile(db))
@@ -91,7 +91,7 @@ def test_dqlite_options_do_not_leak_to_sqlite(db):
 
 
 @pytest.mark.parametrize("kind", [sa.BigInteger, sa.SmallInteger, sa.Integer])
-def test_keys_count_up_whatever_their_size(db, kind):
+def test_integer_primary_keys_of_any_size_autoincrement(db, kind):
     table = sa.Table(
         "t", sa.MetaData(), sa.Column("id", kind, primary_key=True), sa.Column("n", kind)
     )
@@ -105,7 +105,7 @@ def test_keys_count_up_whatever_their_size(db, kind):
     assert str(CreateTable(wide).compile(db)).count("INTEGER") == (kind is sa.Integer)
 
 
-def test_json_paths(db):
+def test_json_path_expressions_return_nested_values(db):
     table = sa.Table("t", sa.MetaData(), sa.Column("data", sa.JSON))
     table.create(db)
     with db.begin() as connection:
@@ -116,7 +116,7 @@ def test_json_paths(db):
         assert connection.scalar(sa.select(sa.func.json_array_length(table.c.data, "$.a.b"))) == 3
 
 
-def test_values_of_other_types_are_refused_or_stored(db):
+def test_mistyped_values_are_refused_by_sqlalchemy_but_stored_by_raw_sql(db):
     table = sa.Table("t", sa.MetaData(), sa.Column("f", sa.Boolean), sa.Column("d", sa.DateTime))
     table.create(db)
     with db.connect() as connection:
@@ -127,7 +127,7 @@ def test_values_of_other_types_are_refused_or_stored(db):
         assert connection.exec_driver_sql("SELECT * FROM t").one() == ("text", 1.5)
 
 
-def test_autoincrement_option(db):
+def test_dqlite_autoincrement_never_reuses_deleted_keys(db):
     table = sa.Table(
         "t",
         sa.MetaData(),

@@ -16,7 +16,7 @@ from tests.support.directories import member_pid, url_in
 pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
-def test_an_engine_without_a_pool_keeps_its_member(data_dir, monkeypatch):
+def test_embedded_member_runs_until_dispose_even_without_a_pool(data_dir, monkeypatch):
     monkeypatch.chdir(data_dir.parent)
     engine = create_engine("dqlite:///shop?dir=data", poolclass=NullPool)
     assert not data_dir.exists()
@@ -34,7 +34,7 @@ def test_an_engine_without_a_pool_keeps_its_member(data_dir, monkeypatch):
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])
-def test_an_asyncio_engine_keeps_its_member(data_dir, is_awaited):
+def test_embedded_member_of_an_async_engine_runs_until_dispose(data_dir, is_awaited):
     arguments = {"dir": data_dir}
     engine = create_async_engine("dqlite+aio:///shop", poolclass=NullPool, connect_args=arguments)
 
@@ -59,6 +59,6 @@ def test_a_connection_outlives_its_engine(data_dir):
 
 
 @pytest.mark.parametrize("option", [{"functions": "math"}, {"member_options": "x"}])
-def test_the_url_of_an_engine_loads_no_code(data_dir, option):
+def test_options_that_load_code_are_refused_in_the_url(data_dir, option):
     with pytest.raises(ArgumentError, match="keyword"):
         create_engine(url_in(data_dir, **option))

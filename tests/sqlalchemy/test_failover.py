@@ -53,7 +53,9 @@ def stored(engine):
         return connection.scalars(sa.select(ITEMS.c.id).order_by(ITEMS.c.id)).all()
 
 
-def test_an_open_transaction_is_lost_and_the_pool_emptied(make_items, kill_leader):
+def test_leader_loss_discards_the_open_transaction_and_invalidates_the_connection(
+    make_items, kill_leader
+):
     engine = make_items()
     with engine.connect() as idle, engine.connect() as connection:
         idle.execute(sa.text("SELECT 1"))
@@ -71,7 +73,7 @@ def test_an_open_transaction_is_lost_and_the_pool_emptied(make_items, kill_leade
 
 
 @pytest.mark.slow
-def test_pre_ping_hides_the_change(make_items, kill_leader):
+def test_pre_ping_makes_a_failover_invisible(make_items, kill_leader):
     engine = make_items(pool_pre_ping=True)
     with engine.begin() as connection:
         connection.execute(ITEMS.insert(), {"id": 1})
@@ -147,7 +149,7 @@ def test_a_savepoint_cannot_outlive_its_transaction(proxied, proxy, end):
     assert stored(proxied) == [3, 5]
 
 
-def test_a_session_starts_again(proxied, proxy):
+def test_session_is_usable_after_a_lost_connection_and_a_rollback(proxied, proxy):
     with Session(proxied) as session:
         session.add(Item(id=1))
         session.flush()
@@ -161,7 +163,9 @@ def test_a_session_starts_again(proxied, proxy):
     assert stored(proxied) == [3]
 
 
-def test_run_transaction_under_load(victims, url_for, kill_leader):
+def test_run_transaction_applies_each_write_once_across_a_failover_under_load(
+    victims, url_for, kill_leader
+):
     engine = sa.create_engine(url_for(victims.addresses), pool_size=4)
     ITEMS.metadata.create_all(engine)
     maker = sessionmaker(engine)

@@ -108,7 +108,7 @@ def test_the_lock_lasts_until_the_commit(db, other, how, savepoints):
     assert (is_locked(other), runs(other)) == (False, [1, 0])
 
 
-def test_an_earlier_read_in_the_savepoint_does_no_harm(db, other):
+def test_for_update_sees_current_rows_after_an_earlier_read_in_a_savepoint(db, other):
     with Session(db) as session, session.begin(), session.begin_nested():
         with session.begin_nested() as inner:
             session.get(Job, 2)
@@ -123,7 +123,7 @@ def test_an_earlier_read_in_the_savepoint_does_no_harm(db, other):
 
 
 @pytest.mark.parametrize("how", [{}, {"skip_locked": True}])
-def test_a_snapshot_that_the_program_asked_for_is_not_given_up(db, other, how):
+def test_for_update_fails_if_an_explicit_snapshot_is_outdated(db, other, how):
     with db.connect().execution_options(dqlite_begin="deferred") as connection:
         connection.execute(OPEN).all()
         other.execute("UPDATE jobs SET runs = 5")
@@ -132,7 +132,7 @@ def test_a_snapshot_that_the_program_asked_for_is_not_given_up(db, other, how):
         assert isinstance(caught.value.orig, BusySnapshot)
 
 
-def test_a_write_to_a_temporary_table_is_not_taken_for_the_lock(db, other):
+def test_for_update_still_locks_after_a_write_to_a_temporary_table(db, other):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TEMP TABLE scratch (a)")
         connection.exec_driver_sql("INSERT INTO scratch VALUES (1)")
@@ -140,7 +140,7 @@ def test_a_write_to_a_temporary_table_is_not_taken_for_the_lock(db, other):
         assert is_locked(other)
 
 
-def test_a_lock_that_is_held_costs_no_statement(db):
+def test_for_update_sends_no_extra_statement_if_the_lock_is_already_held(db):
     sent = []
     with db.begin() as connection:
         connection.execute(sa.update(Job).values(runs=0))
@@ -149,7 +149,7 @@ def test_a_lock_that_is_held_costs_no_statement(db):
         assert len(sent) == 1
 
 
-def test_a_read_only_transaction_refuses(db):
+def test_read_only_transaction_refuses_for_update(db):
     with (
         db.connect().execution_options(dqlite_read_only=True) as connection,
         pytest.raises(OperationalError, match="readonly"),
@@ -176,7 +176,7 @@ def test_nowait_fails_and_leaves_the_transaction_usable(session, other):
     assert runs(other) == [1, 0]
 
 
-def test_skip_locked_finds_no_rows(session, other):
+def test_skip_locked_returns_no_rows_while_another_writer_has_the_lock(session, other):
     every = OPEN.with_for_update(skip_locked=True)
     queries = [
         every,
@@ -210,7 +210,7 @@ def test_a_job_is_claimed_by_one_statement(session, other, picked):
     assert runs(other) == [1, 0]
 
 
-def test_what_cannot_be_skipped_waits(make_engine, other):
+def test_skip_locked_in_an_insert_or_union_waits_for_the_lock(make_engine, other):
     part = sa.select(Job.id).with_for_update(skip_locked=True)
     statements = [sa.insert(Note).values(job=NEXT_ID.scalar_subquery()), sa.union(part, part)]
     with make_engine("?busy_timeout=0.01").connect() as connection:
@@ -221,7 +221,7 @@ def test_what_cannot_be_skipped_waits(make_engine, other):
             connection.rollback()
 
 
-def test_a_worker_without_a_job_holds_no_lock(db, other):
+def test_skip_locked_that_finds_no_row_holds_no_lock(db, other):
     other.execute("DELETE FROM jobs")
     with db.connect() as connection:
         assert connection.scalar(NEXT_ID) is None
@@ -240,7 +240,7 @@ def test_skip_locked_runs_its_select_once(db, other, column, value):
         assert is_locked(other)
 
 
-def test_a_missing_row_stays_missing_without_skip_locked(db, other):
+def test_for_update_of_a_missing_row_still_takes_the_lock(db, other):
     with Session(db) as session:
         assert session.get(Job, 7, with_for_update=True) is None
         assert is_locked(other)
@@ -282,7 +282,9 @@ def test_a_linearizable_read_needs_a_majority(patient_cluster, url_for, scheme, 
             patient_cluster.heal()
 
 
-def test_skip_locked_never_waits_without_the_read_index(url_for, scheme, create, database):
+def test_linearizable_skip_locked_does_not_wait_on_a_plain_libdqlite_leader(
+    url_for, scheme, create, database
+):
     with beside_plain(2) as cluster, dqlite_dbapi.Client(cluster.addresses) as client:
         client.transfer(cluster.members[-1].id)
         db = create(f"{url_for(cluster.addresses, scheme)}&consistency=linearizable")

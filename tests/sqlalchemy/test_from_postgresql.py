@@ -113,7 +113,7 @@ def test_random_uuids_are_of_version_4(connection, op):
         assert (token.version, UUID(text).version, str(UUID(text))) == (4, 4, text)
 
 
-def test_an_interval_is_not_taken_for_a_text(op):
+def test_default_with_an_interval_cast_is_refused(op):
     with pytest.raises(sa.exc.DBAPIError):
         op.create_table("t", sa.Column("a", sa.Interval, server_default=sa.text("'1 h'::interval")))
 
@@ -146,7 +146,7 @@ def test_keywords_of_other_dialects_are_warned_of_once(op, caplog):
     assert "dqlite_where" in caplog.messages[-1]
 
 
-def test_numbers_that_sqlite_does_not_assign_are_warned_of(op, caplog):
+def test_ineffective_sequence_or_identity_logs_a_warning(op, caplog):
     key = sa.Column("id", sa.Integer, sa.Identity(), primary_key=True)
     op.create_table("t", key, sa.Column("n", sa.Integer, sa.Sequence("s")))
     op.create_table("u", sa.Column("k", sa.Integer, sa.Identity(start=100), primary_key=True))
@@ -156,7 +156,7 @@ def test_numbers_that_sqlite_does_not_assign_are_warned_of(op, caplog):
     ]
 
 
-def test_keys_to_other_schemas(connection, op, caplog):
+def test_foreign_key_to_public_is_created_and_one_to_another_schema_warns(connection, op, caplog):
     op.create_table("p", sa.Column("id", sa.Integer, primary_key=True))
     op.create_table(
         "t",

@@ -27,7 +27,7 @@ FIRST = {
 
 
 @pytest.mark.parametrize("first", FIRST)
-def test_a_block_writes_after_another_commit(make_engine, first):
+def test_write_succeeds_after_a_no_op_statement_and_another_connections_commit(make_engine, first):
     engine = make_engine()
     with engine.begin() as connection:
         METADATA.create_all(connection)

@@ -53,7 +53,7 @@ def foreign_names(tree):
             yield from (each.name for each in node.names if is_utility or is_private(each.name))
 
 
-def test_the_scanner_finds_each_kind_of_use():
+def test_scanner_finds_each_kind_of_private_name_use():
     code = """
 x._a; self._own; self._own._b; f(_c=1); getattr(x, "_d", None); x.__name__
 from sqlalchemy.orm.session import Session, _e
@@ -63,12 +63,12 @@ from alembic.util import CommandError
     assert set(foreign_names(ast.parse(code))) == {"_a", "_b", "_c", "_d", "_e", "f"}
 
 
-def test_no_other_module_uses_a_private_name():
+def test_only_the_internals_module_uses_private_sqlalchemy_or_alembic_names():
     found = {file.name: list(foreign_names(ast.parse(file.read_text()))) for file in FILES}
     assert {file: names for file, names in found.items() if names} == {}
 
 
-def test_the_names_that_the_module_uses_are_listed():
+def test_internals_module_lists_every_private_name_that_it_uses():
     used = set(foreign_names(ast.parse(Path(internals.__file__).read_text())))
     assert "_migrations_fn" in used
     assert used - LISTED == set()
@@ -121,7 +121,9 @@ def rename(monkeypatch, folder, module_name, name):
 
 
 @pytest.mark.parametrize(("module", "name"), ENTRIES)
-def test_a_renamed_name_is_reported_with_the_tested_versions(monkeypatch, tmp_path, module, name):
+def test_missing_private_name_is_reported_with_the_tested_versions(
+    monkeypatch, tmp_path, module, name
+):
     library = module.partition(".")[0]
     title, _, tested = internals.VERSIONS[library]
     shown = rename(monkeypatch, tmp_path, module, name)
@@ -131,7 +133,7 @@ def test_a_renamed_name_is_reported_with_the_tested_versions(monkeypatch, tmp_pa
 
 
 @pytest.mark.parametrize("library", internals.VERSIONS)
-def test_pip_installs_the_supported_versions(library):
+def test_pyproject_version_bounds_match_the_supported_versions(library):
     project = (Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8")
     bounds = re.findall(rf'"{library}(?:\[\w+\])?([<>=~!][^"]*)"', project, re.I)
     assert set(bounds) == {internals.VERSIONS[library][1]}

@@ -31,7 +31,7 @@ def is_free(engine):
         return connection is not None
 
 
-def test_an_engine_provides_a_connection_for_the_block(db):
+def test_lock_on_an_engine_yields_a_connection_and_releases_both_afterwards(db):
     with lock(db, "job") as connection, Session(connection) as session:
         assert not connection.in_transaction()
         session.execute(sa.text("CREATE TABLE t (a)"))
@@ -56,7 +56,7 @@ def test_an_exception_releases_the_lock_and_keeps_the_connection(db, caplog):
     assert "is closed" not in caplog.text
 
 
-def test_acquire_and_release(db):
+def test_acquired_lock_is_exclusive_and_only_its_holder_can_release_it(db):
     with db.connect() as first, db.connect() as second:
         assert acquire_lock(first, "job")
         assert not acquire_lock(second, "job", blocking=False)
@@ -97,7 +97,7 @@ def test_a_session_does_not_go_on_after_its_commit_has_ended_the_lock(db):
         assert not session.dispatch.after_begin
 
 
-def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(members, url_for):
+def test_garbage_collected_connection_keeps_its_lock_and_frees_its_pool_slot(members, url_for):
     url = url_for(members.addresses)
     engine = sa.create_engine(url)
     acquire_lock(engine.connect(), "job")
@@ -118,7 +118,7 @@ def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(members, url_
     engine.dispose()
 
 
-def test_a_forgotten_block_keeps_its_lock(members, url_for):
+def test_lock_context_that_is_never_exited_keeps_its_lock(members, url_for):
     url = url_for(members.addresses)
     engine = sa.create_engine(url)
     connection = ExitStack().enter_context(lock(engine, "job"))
@@ -139,7 +139,7 @@ def test_a_forgotten_block_keeps_its_lock(members, url_for):
     engine.dispose()
 
 
-def test_a_block_decorates_a_function(db):
+def test_lock_works_as_a_reentrant_decorator(db):
     @try_lock(db, "job")
     def work(depth):
         return work(depth - 1) if depth else is_free(db)
@@ -148,7 +148,7 @@ def test_a_block_decorates_a_function(db):
     assert is_free(db)
 
 
-def test_the_block_does_not_discard_writes_in_silence(db):
+def test_leaving_a_lock_block_with_uncommitted_writes_raises(db):
     create = sa.text("CREATE TABLE t (a)")
     refused = pytest.raises(sa.exc.InvalidRequestError, match="uncommitted writes")
     with refused, lock(db, "job") as connection, Session(connection) as session:
@@ -163,7 +163,7 @@ def test_the_block_does_not_discard_writes_in_silence(db):
     assert sa.inspect(db).has_table("t")
 
 
-def test_run_transaction_takes_the_connection_of_a_lock(db):
+def test_run_transaction_accepts_a_connection_that_holds_a_lock(db):
     def work(connection):
         connection.exec_driver_sql("CREATE TABLE t (a)")
         return connection
@@ -216,7 +216,7 @@ def test_run_transaction_takes_an_async_connection(members, url_for):
     asyncio.run(main())
 
 
-def test_a_connection_that_is_forgotten_in_a_transaction_releases_its_lock(members, url_for):
+def test_connection_garbage_collected_in_a_transaction_releases_its_lock(members, url_for):
     engine = sa.create_engine(url_for(members.addresses))
     forgotten = engine.connect()
     acquire_lock(forgotten, "job")
@@ -247,7 +247,7 @@ def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, proxy, scheme):
             assert connection.scalar(SELECT) == 1
 
 
-def test_the_end_of_the_block_reports_a_loss(create, url_for, proxy, scheme):
+def test_leaving_a_lock_block_raises_if_the_lock_was_lost(create, url_for, proxy, scheme):
     engine = create(url_for([proxy.address], scheme))
     with raises(LockLost), lock(engine, "job"):
         proxy.cut()
@@ -262,7 +262,7 @@ def test_run_transaction_does_not_go_on_without_the_lock(db):
     assert not sa.inspect(db).has_table("t")
 
 
-def test_what_cannot_hold_a_lock_is_refused(db):
+def test_lock_functions_refuse_unsupported_targets(db):
     with pytest.raises(sa.exc.ArgumentError, match=r"Session\(connection\)"):
         lock(Session(db), "job")
     with pytest.raises(sa.exc.ArgumentError, match="needs a connection, not Engine"):
@@ -271,7 +271,7 @@ def test_what_cannot_hold_a_lock_is_refused(db):
         lock(sa.create_engine("sqlite://"), "job")
 
 
-def test_tasks_take_turns(members, url_for):
+def test_async_lock_gives_tasks_mutual_exclusion(members, url_for):
     engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
 
     async def count():

@@ -26,7 +26,7 @@ def stored(engine, table="t"):
 
 
 @pytest.mark.parametrize("options", [{}, {"dqlite_begin": "immediate"}])
-def test_a_commit_is_found_or_can_be_repeated(engine, proxy, options):
+def test_lost_commit_succeeds_if_applied_and_is_retryable_if_not(engine, proxy, options):
     proxy.mishaps += ["answer", "request"]
     with engine.execution_options(**options).connect() as connection:
         connection.exec_driver_sql("INSERT INTO t VALUES (1)")
@@ -39,7 +39,7 @@ def test_a_commit_is_found_or_can_be_repeated(engine, proxy, options):
     assert stored(engine) == [1]
 
 
-def test_the_deadline_of_a_function_ends_the_search(engine, proxy):
+def test_run_transaction_deadline_limits_the_lookup_of_a_lost_commit(engine, proxy):
     def insert(connection):
         connection.exec_driver_sql("INSERT INTO t VALUES (1)")
 
@@ -52,7 +52,7 @@ def test_the_deadline_of_a_function_ends_the_search(engine, proxy):
     assert stored(engine) == [1, 1, 1]
 
 
-def test_a_migration_whose_commit_is_found_succeeds(engine, proxy):
+def test_migration_succeeds_if_only_the_response_to_its_commit_is_lost(engine, proxy):
     def revision(op):
         op.execute("INSERT INTO t VALUES (1)")
         with op.batch_alter_table("t", recreate="always") as batch:
@@ -74,7 +74,7 @@ def test_a_migration_does_not_go_on_without_its_lock(engine, proxy):
     assert (stored(engine), stored(engine, "alembic_version")) == ([], ["1"])
 
 
-def test_a_migration_that_loses_only_its_last_cleanup_says_what_is_stored(engine, proxy):
+def test_migration_whose_lock_release_is_lost_reports_that_it_is_stored(engine, proxy):
     def revision(op):
         op.execute("INSERT INTO t VALUES (1)")
         proxy.trigger = encode(Request.LOCK, LockOperation.RELEASE, 0, NAME, "")[8:40]

@@ -48,7 +48,7 @@ def session(db):
         yield session
 
 
-def test_create_read_update_delete(session):
+def test_orm_creates_reads_updates_and_deletes_related_objects(session):
     session.add(Author(name="Lem", books=[Book(title="Solaris"), Book(title="Eden", lent=True)]))
     session.commit()
     author = session.scalars(sa.select(Author).where(Author.name == "Lem")).one()
@@ -64,7 +64,7 @@ def test_create_read_update_delete(session):
 
 
 @pytest.mark.parametrize("kind", [Author, Ticket])
-def test_bulk_add_knows_its_keys(session, kind):
+def test_bulk_add_assigns_each_object_its_stored_primary_key(session, kind):
     rows = [kind(name=f"row {number}") for number in range(300)]
     session.add_all(rows)
     session.flush()
@@ -113,7 +113,7 @@ def test_inserts_without_returning_are_few_statements(session, statements, known
     assert session.scalar(sa.select(sa.func.count(Ticket.id))) == 500
 
 
-def test_keys_made_by_chance_are_not_given_to_the_wrong_rows(db, session):
+def test_bulk_insert_fails_rather_than_mismatch_random_rowids(db, session):
     session.add(Author(id=2**63 - 1, name="the largest key"))
     session.flush()
     if not db.dialect.insert_executemany_returning:
@@ -145,7 +145,7 @@ def test_server_defaults_are_fetched(session):
     assert isinstance(book.added, datetime)
 
 
-def test_streaming_many_rows(session):
+def test_yield_per_streams_all_rows(session):
     session.execute(sa.insert(Ticket), [{"name": "x" * 50} for _ in range(2000)])
     session.commit()
     result = session.scalars(sa.select(Ticket.id).execution_options(yield_per=100))

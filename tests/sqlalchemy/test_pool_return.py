@@ -89,7 +89,9 @@ def refused_raw_commit(engine):
 
 @pytest.mark.parametrize("reset", RESETS)
 @pytest.mark.parametrize(("scheme", "pool", "begin"), ENGINES)
-def test_failed_work_is_gone(make_engine, other, pool, begin, reset):
+def test_failed_transaction_leaves_no_rows_or_lock_on_a_pooled_connection(
+    make_engine, other, pool, begin, reset
+):
     options = {"poolclass": pool, "pool_reset_on_return": reset, "skip_autocommit_rollback": True}
     engine = make_engine(f"&foreign_keys=true&begin={begin}", **options)
     for fail in (refused_commit, failed_listener, failed_savepoint, raw_begin, refused_raw_commit):
@@ -97,7 +99,7 @@ def test_failed_work_is_gone(make_engine, other, pool, begin, reset):
         assert_nothing_is_left(engine, other)
 
 
-def test_a_refused_commit_ends_before_the_connection_is_closed(make_engine, other):
+def test_failed_commit_rolls_back_before_the_connection_is_closed(make_engine, other):
     engine = make_engine("&foreign_keys=true")
     with engine.connect() as connection:
         connection.exec_driver_sql(ORPHAN)
@@ -118,7 +120,7 @@ def test_a_failed_rollback_is_not_committed_by_the_engines_autocommit(make_engin
 
 
 @pytest.mark.parametrize("reset", ["commit", None])
-def test_a_reset_may_still_commit(make_engine, other, reset):
+def test_pool_reset_that_is_configured_to_commit_stores_the_rows(make_engine, other, reset):
     engine = make_engine("&foreign_keys=true", pool_reset_on_return=reset)
     if reset is None:
         sa.event.listen(engine, "reset", lambda driver, _entry, _state: driver.commit())
@@ -128,7 +130,7 @@ def test_a_reset_may_still_commit(make_engine, other, reset):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_a_forgotten_connection(make_engine, other, caplog):
+def test_garbage_collected_connection_is_rolled_back_with_a_warning(make_engine, other, caplog):
     engine = make_engine("&foreign_keys=true", pool_reset_on_return=None)
     engine.connect().exec_driver_sql(GOOD)
     gc.collect()
@@ -138,7 +140,9 @@ def test_a_forgotten_connection(make_engine, other, caplog):
 
 @pytest.mark.parametrize("reset", RESETS)
 @pytest.mark.parametrize("event", ["savepoint", "release_savepoint", "commit"])
-def test_a_cancelled_task(members, url_for, other, event, reset):
+def test_cancelled_task_leaves_no_transaction_on_its_pooled_connection(
+    members, url_for, other, event, reset
+):
     url = sa.make_url(url_for(members.addresses, "dqlite+aio"))
     url = url.update_query_dict({"foreign_keys": "true"})
 
@@ -220,7 +224,7 @@ def test_ddl_for_temporary_tables_gives_no_warning(db, own_log, first, count):
     assert len(own_log.messages) == count
 
 
-def test_keys_that_could_not_be_switched_on_again_do_not_stay_off(make_engine):
+def test_pool_restores_foreign_keys_that_a_transaction_left_disabled(make_engine):
     engine = make_engine("&foreign_keys=true")
     with engine.begin() as connection:
         for sql in "CREATE TABLE n (a)", "PRAGMA foreign_keys = OFF", "INSERT INTO n VALUES (1)":

@@ -23,7 +23,7 @@ class Config:
 
 
 @pytest.mark.parametrize("name", ["dqlite", "sqlite+dqlite"])
-def test_each_process_has_a_database(name):
+def test_each_test_worker_gets_its_own_database_url(name):
     url = provision.follower_url_from_main(make_url(f"{name}://h:1/main"), "one")
     assert (url.drivername, url.host, url.database) == (name, "h", "one")
 
@@ -36,7 +36,7 @@ def test_each_process_has_a_database(name):
         ("dqlite://h:1/db", "none", None),
     ],
 )
-def test_another_driver_of_the_same_kind(url, driver, expected):
+def test_generate_driver_url_switches_drivers_within_the_same_dialect(url, driver, expected):
     found = provision.generate_driver_url(make_url(url), driver, "")
     assert (found and found.drivername) == expected
 
@@ -46,7 +46,7 @@ def test_sqlite_keeps_its_own_hooks():
     assert url.database == "main_pysqlite_one.db"
 
 
-def test_a_schema_of_temporary_tables(db):
+def test_test_schema_is_separate_from_main_and_lasts_until_dispose(db):
     provision.post_configure_engine(db.url, db, None)
     there = sa.Table("t", sa.MetaData(schema="test_schema"), sa.Column("id", sa.Integer))
     with db.begin() as connection:
@@ -63,7 +63,7 @@ def test_a_schema_of_temporary_tables(db):
         connection.execute(sa.select(there))
 
 
-def test_a_database_is_emptied(make_engine):
+def test_emptying_a_database_drops_all_tables_and_views(make_engine):
     db = make_engine("&foreign_keys=true")
     with db.begin() as connection:
         for sql in (
@@ -84,11 +84,11 @@ def test_a_database_is_emptied(make_engine):
 @pytest.mark.parametrize(
     ("condition", "blocking"), [("sqlite", True), ("+pysqlite", True), ("postgresql", False)]
 )
-def test_conditions_on_sqlite_hold(db, condition, blocking):
+def test_test_exclusions_for_sqlite_also_match_dqlite(db, condition, blocking):
     expected = blocking and (condition == "sqlite" or not db.dialect.is_async)
     assert exclusions.SpecPredicate(condition)(Config(db)) is expected
     assert not exclusions.SpecPredicate(condition, "<", (3, 0))(Config(db))
 
 
-def test_the_collation_is_sqlites(db):
+def test_order_by_collation_of_the_requirements_is_nocase(db):
     assert Requirements().get_order_by_collation(Config(db)) == "NOCASE"

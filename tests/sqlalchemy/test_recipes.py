@@ -39,7 +39,7 @@ class Child(Base):
     "recipes",
     [(begin_by_oneself,), (enforce_foreign_keys,), (begin_by_oneself, enforce_foreign_keys)],
 )
-def test_threads_that_write_and_read(url, recipes):
+def test_sqlite_event_recipes_work_with_concurrent_threads(url, recipes):
     engine = sa.create_engine(url)
     for recipe in recipes:
         recipe(engine)
@@ -67,7 +67,7 @@ def test_threads_that_write_and_read(url, recipes):
         engine.dispose()
 
 
-def test_exactly_once_with_an_own_begin(make_engine):
+def test_run_transaction_stores_its_token_with_a_custom_begin_listener(make_engine):
     engine = make_engine()
     begin_by_oneself(engine)
     metadata = sa.MetaData()

@@ -50,7 +50,7 @@ def inspector(db, metadata):
     return sa.inspect(db)
 
 
-def test_tables_and_views(inspector):
+def test_inspector_lists_tables_and_views(inspector):
     assert inspector.get_table_names() == ["children", "parents"]
     assert inspector.get_view_names() == ["names"]
     assert inspector.has_table("parents")
@@ -59,7 +59,7 @@ def test_tables_and_views(inspector):
         inspector.get_columns("nothing")
 
 
-def test_columns(inspector, metadata):
+def test_column_types_nullability_and_defaults_are_reflected(inspector, metadata):
     columns = {column["name"]: column for column in inspector.get_columns("parents")}
     for made in metadata.tables["parents"].columns:
         found = columns[made.name]
@@ -71,7 +71,7 @@ def test_columns(inspector, metadata):
     assert isinstance(columns["stamp"]["type"], sa.TIMESTAMP)
 
 
-def test_keys_and_constraints(inspector):
+def test_keys_and_constraints_are_reflected(inspector):
     assert inspector.get_pk_constraint("parents")["constrained_columns"] == ["area", "number"]
     (key,) = inspector.get_foreign_keys("children")
     assert key["name"] == "fk_parent"
@@ -84,7 +84,7 @@ def test_keys_and_constraints(inspector):
     assert (check["name"], check["sqltext"]) == ("ck_number", "number > 0")
 
 
-def test_indexes(inspector):
+def test_index_is_reflected_with_its_columns_and_where_clause(inspector):
     (index,) = inspector.get_indexes("children")
     assert (index["name"], index["column_names"], index["unique"]) == ("ix_area", ["area"], 0)
     assert "area > 5" in str(index["dialect_options"]["sqlite_where"])
@@ -111,7 +111,7 @@ def test_a_reflected_default_keeps_its_colons(db):
         assert connection.scalar(sa.select(reflected.c.options)) == {"on": True}
 
 
-def test_temporary_tables(db):
+def test_inspector_lists_temporary_tables(db):
     with db.connect() as connection:
         connection.exec_driver_sql("CREATE TEMPORARY TABLE mine (n INTEGER)")
         assert sa.inspect(connection).get_temp_table_names() == ["mine"]
@@ -140,19 +140,19 @@ def checked(db):
     return sa.inspect(db)
 
 
-def test_checks(checked):
+def test_named_and_unnamed_checks_are_reflected(checked):
     found = {check["name"]: check["sqltext"] for check in checked.get_check_constraints("checked")}
     assert found == {None: "low > 0", "ck_order": "low < high AND \"odd name\" <> '('"}
 
 
-def test_generated_columns(checked):
+def test_generated_columns_are_reflected_as_stored_or_virtual(checked):
     columns = {column["name"]: column for column in checked.get_columns("checked")}
     assert columns["total"]["computed"] == {"sqltext": "low + high", "persisted": True}
     assert columns["twice"]["computed"] == {"sqltext": "low * 2", "persisted": False}
     assert columns["odd name"]["default"] == "'x, y'"
 
 
-def test_partial_indexes(checked):
+def test_partial_indexes_are_reflected_and_expression_indexes_warn(checked):
     with pytest.warns(sa.exc.SAWarning):
         found = {index["name"]: index for index in checked.get_indexes("checked")}
     assert str(found["ix_part"]["dialect_options"]["sqlite_where"]) == "high IS NOT NULL"
@@ -160,7 +160,7 @@ def test_partial_indexes(checked):
     assert "ix_sum" not in found or found["ix_sum"]["column_names"] == [None]
 
 
-def test_table_options(db):
+def test_strict_and_without_rowid_options_are_reflected(db):
     made = sa.Table(
         "made",
         sa.MetaData(),
@@ -177,7 +177,7 @@ def test_table_options(db):
         connection.execute(made.insert(), {"id": "not a number"})
 
 
-def test_a_table_is_reflected_with_all_of_it(db, checked):
+def test_autoloaded_table_has_its_computed_columns_and_checks(db, checked):
     with pytest.warns(sa.exc.SAWarning):
         table = sa.Table("checked", sa.MetaData(), autoload_with=db)
     assert table.c.total.computed is not None
@@ -187,7 +187,7 @@ def test_a_table_is_reflected_with_all_of_it(db, checked):
         assert connection.execute(sa.select(table.c.total, table.c.twice)).one() == (3, 2)
 
 
-def test_full_text_tables(db):
+def test_full_text_table_is_reflected_without_its_shadow_tables(db):
     documents = sa.table("documents", sa.column("title"), sa.column("body"))
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE VIRTUAL TABLE documents USING fts5 (title, body)")
@@ -204,7 +204,7 @@ def test_full_text_tables(db):
     assert sa.inspect(db).get_table_names() == []
 
 
-def test_keys_within_a_column(db):
+def test_inline_foreign_key_and_unique_constraints_are_reflected(db):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE p (id INTEGER PRIMARY KEY)")
         connection.exec_driver_sql(

@@ -113,7 +113,7 @@ def stored(bind):
     return names
 
 
-def test_commits_and_returns(run, stored):
+def test_run_transaction_commits_and_returns_the_functions_result(run, stored):
     assert run(add("a")) == 1
     assert run(add("b")) == 2
     assert stored() == ["a", "b"]
@@ -121,7 +121,9 @@ def test_commits_and_returns(run, stored):
 
 @pytest.mark.parametrize("mishap", ["request", "answer"])
 @pytest.mark.parametrize("has_receipts", [True, False])
-def test_a_lost_commit_is_settled(run, stored, proxy, monkeypatch, mishap, has_receipts):
+def test_transaction_is_applied_once_when_its_commit_or_the_response_is_lost(
+    run, stored, proxy, monkeypatch, mishap, has_receipts
+):
     monkeypatch.setattr("dqlite_dbapi.protocol.session.Session.has_receipts", has_receipts)
     calls, told = [], []
     work = add("once")
@@ -139,7 +141,9 @@ def test_a_lost_commit_is_settled(run, stored, proxy, monkeypatch, mishap, has_r
 
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_a_terminated_function_is_not_run_again(run, stored, single, exactly_once, goes_on):
+def test_transaction_terminated_by_an_operator_is_not_retried(
+    run, stored, single, exactly_once, goes_on
+):
     def work(given):
         add("a")(given)
         sessions.append(given.scalar(sa.select(sa.func.dqlite_session())))
@@ -155,7 +159,7 @@ def test_a_terminated_function_is_not_run_again(run, stored, single, exactly_onc
     assert run(add("c")) == 1
 
 
-def test_without_a_token_the_receipt_gives_the_outcome(run, proxy, stored):
+def test_lost_commit_response_is_resolved_even_without_exactly_once(run, proxy, stored):
     proxy.mishaps.append("answer")
     run(add("x"), exactly_once=False)
     assert (stored(), proxy.mishaps) == (["x"], [])
@@ -163,7 +167,7 @@ def test_without_a_token_the_receipt_gives_the_outcome(run, proxy, stored):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bind", ["&timeout=1.5"], indirect=True)
-def test_what_cannot_be_settled_has_a_token(run, proxy, stored, database):
+def test_unresolved_commit_raises_with_a_token_for_was_applied(run, proxy, stored, database):
     def cut():
         proxy.is_cut = True
         proxy.cut()
@@ -190,7 +194,7 @@ def test_tokens_are_kept_for_as_long_as_asked(run, proxy, database):
         run(add("z"), keep_tokens=100)
 
 
-def test_an_error_of_ones_own_rolls_back(run, stored):
+def test_exception_in_the_function_rolls_back(run, stored):
     def work(given):
         add("x")(given)
         raise KeyError("mine")
@@ -213,7 +217,7 @@ def test_an_autocommit_engine_gets_a_transaction(bind, stored):
     assert stored() == []
 
 
-def test_an_outer_transaction_decides(bind, stored):
+def test_outer_transaction_controls_the_commit_or_rollback(bind, stored):
     """SQLAlchemy's recipe for test suites binds sessions to a connection that is rolled back."""
     finish = await_only if isinstance(bind, AsyncEngine) else (lambda done: done)
     connection = finish(bind.connect())
@@ -226,7 +230,7 @@ def test_an_outer_transaction_decides(bind, stored):
     finish(connection.close())
 
 
-def test_an_autocommit_connection_stays_one(bind, stored):
+def test_autocommit_connection_stays_in_autocommit_afterwards(bind, stored):
     finish = await_only if isinstance(bind, AsyncEngine) else (lambda done: done)
     engine = bind.execution_options(isolation_level="AUTOCOMMIT")
     connection = finish(engine.connect())
@@ -250,7 +254,7 @@ def test_an_integrity_error_is_not_repeated(run, stored):
 
 
 @pytest.mark.slow
-def test_bounds(run, url_for, single):
+def test_retrying_stops_at_the_retry_limit_or_the_deadline(run, url_for, single):
     locker = sa.create_engine(url_for(single.addresses))
     told = []
     with locker.connect().execution_options(dqlite_begin="immediate") as connection:
@@ -263,7 +267,7 @@ def test_bounds(run, url_for, single):
     locker.dispose()
 
 
-def test_pauses_leave_the_application_its_random_numbers(run, proxy):
+def test_retry_backoff_leaves_the_global_random_state_unchanged(run, proxy):
     before = random.getstate()
     proxy.mishaps.append("request")
     run(add("x"))
@@ -271,12 +275,12 @@ def test_pauses_leave_the_application_its_random_numbers(run, proxy):
 
 
 @pytest.mark.parametrize("bounds", [{"retries": -1}, {"deadline": 0}, {"begin": "later"}])
-def test_bounds_that_make_no_sense(run, bounds):
+def test_invalid_retries_deadline_or_begin_is_refused(run, bounds):
     with pytest.raises(ArgumentError):
         run(add("x"), **bounds)
 
 
-def test_read_modify_write_of_many(single, url_for):
+def test_concurrent_read_modify_write_loses_no_update(single, url_for):
     engine = sa.create_engine(url_for(single.addresses))
     Base.metadata.create_all(engine)
     with engine.begin() as connection:
@@ -310,12 +314,12 @@ def test_other_back_ends_get_a_plain_transaction():
     engine.dispose()
 
 
-def test_only_engines_and_sessionmakers():
+def test_run_transaction_refuses_an_unsupported_target():
     with pytest.raises(ArgumentError):
         run_transaction(object(), print)
 
 
-def test_a_cancelled_task_knows_its_token(single, database, url_for):
+def test_task_cancelled_during_commit_exposes_its_transaction_token(single, database, url_for):
     async def main():
         with SwallowingProxy(single.addresses[0]) as proxy:
             engine = create_async_engine(url_for([proxy.address], "dqlite+aio"))

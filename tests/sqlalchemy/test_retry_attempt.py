@@ -150,7 +150,9 @@ def locked():
 
 @pytest.mark.parametrize("mishap", ["request", "answer"])
 @pytest.mark.parametrize("default", [None, "shop", "audit"])
-def test_one_database_is_written_and_another_read(run, shop, audit, proxy, calls, default, mishap):
+def test_lost_commit_is_applied_once_when_a_second_database_is_only_read(
+    run, shop, audit, proxy, calls, default, mishap
+):
     def work(session):
         session.add(Order(id=count(session, Entry) + 1))
 
@@ -162,13 +164,13 @@ def test_one_database_is_written_and_another_read(run, shop, audit, proxy, calls
 
 
 @pytest.mark.parametrize("pair", ["shop audit", "shop foreign", "foreign shop"])
-def test_two_databases_are_written(run, request, calls, pair):
+def test_session_with_two_binds_commits_to_both_databases(run, request, calls, pair):
     first, second = map(request.getfixturevalue, pair.split())
     run(session_class(bind=first, binds={Entry: second}), add_both)
     assert (count(first, Order), count(second, Entry), len(calls)) == (1, 1, 1)
 
 
-def test_a_write_in_an_event_of_the_commit_counts(run, shop, audit):
+def test_write_in_a_before_commit_listener_is_committed(run, shop, audit):
     made = session_class(bind=shop, binds={Entry: audit})
     sa.event.listen(made, "before_commit", lambda session: session.add(Entry()))
     run(made, lambda session: session.add(Order()))
@@ -178,7 +180,9 @@ def test_a_write_in_an_event_of_the_commit_counts(run, shop, audit):
 @pytest.mark.parametrize(
     ("mishaps", "runs"), [(["answer", "answer"], 1), (["request"], 2)], ids=["answers", "request"]
 )
-def test_lost_commits_of_two_databases_are_settled(run, shop, audit, proxy, calls, mishaps, runs):
+def test_lost_commits_of_two_databases_are_each_applied_once(
+    run, shop, audit, proxy, calls, mishaps, runs
+):
     proxy.mishaps += mishaps
     run(session_class(binds={Order: shop, Entry: audit}), add_both)
     assert (count(shop, Order), count(audit, Entry), len(calls)) == (1, 1, runs)
@@ -186,7 +190,7 @@ def test_lost_commits_of_two_databases_are_settled(run, shop, audit, proxy, call
 
 @ENDED_ALREADY
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_no_repetition_between_two_commits(run, shop, audit, calls, exactly_once):
+def test_no_retry_if_only_one_of_two_databases_has_committed(run, shop, audit, calls, exactly_once):
     commits = []
 
     def fail_the_second(_connection):
@@ -202,7 +206,7 @@ def test_no_repetition_between_two_commits(run, shop, audit, calls, exactly_once
     assert (count(shop, Order) + count(audit, Entry), len(calls)) == (1, 1)
 
 
-def test_another_dialect_may_be_read(run, shop, foreign, calls):
+def test_transaction_that_only_reads_another_dialect_is_retried(run, shop, foreign, calls):
     def work(session):
         session.add(Order(id=count(session, Entry) + 1))
         session.flush()
@@ -213,7 +217,7 @@ def test_another_dialect_may_be_read(run, shop, foreign, calls):
     assert (count(shop, Order), len(calls)) == (1, 2)
 
 
-def test_no_repetition_after_a_write_to_another_dialect(run, shop, foreign, calls):
+def test_no_retry_after_a_write_to_another_dialect(run, shop, foreign, calls):
     def work(session):
         session.execute(sa.insert(Entry))
         raise locked()
@@ -224,7 +228,7 @@ def test_no_repetition_after_a_write_to_another_dialect(run, shop, foreign, call
     assert (count(foreign, Entry), len(calls)) == (1, 1)
 
 
-def test_a_sharded_session(run, shop, audit, proxy):
+def test_sharded_session_applies_a_lost_commit_once(run, shop, audit, proxy):
     made = session_class(
         ShardedSession,
         shards={"a": audit, "s": shop},
@@ -241,7 +245,9 @@ def test_a_sharded_session(run, shop, audit, proxy):
 
 
 @pytest.mark.parametrize("reader", ["derived", "separate"])
-def test_reads_that_are_routed_see_the_transaction(run, open_engine, proxy, calls, reader):
+def test_reads_routed_to_another_engine_see_the_transactions_writes(
+    run, open_engine, proxy, calls, reader
+):
     shop = open_engine(pool_size=1, max_overflow=0)
     if reader == "derived":
         reads = shop.execution_options(dqlite_consistency="session")
@@ -261,7 +267,7 @@ def test_reads_that_are_routed_see_the_transaction(run, open_engine, proxy, call
     assert (count(shop, Order), len(calls)) == (1, 2)
 
 
-def test_a_read_only_engine_keeps_its_connection(run, shop):
+def test_routing_reads_to_a_read_only_engine_still_allows_writes(run, shop):
     run(
         routing(shop, shop.execution_options(dqlite_read_only=True)),
         lambda session: session.add(Order(id=count(session, Order) + 1)),
@@ -269,7 +275,9 @@ def test_a_read_only_engine_keeps_its_connection(run, shop):
     assert count(shop, Order) == 1
 
 
-def test_a_write_does_not_lose_the_settings_of_its_engine(run, shop, open_engine):
+def test_writing_one_database_through_engines_with_different_settings_is_refused(
+    run, shop, open_engine
+):
     made = session_class(bind=shop, binds={Entry: open_engine(query="&foreign_keys=true")})
     run(made, lambda session: session.add(Order(id=count(session, Entry) + 1)))
     with pytest.raises(InvalidRequestError, match="foreign_keys"):
@@ -277,7 +285,7 @@ def test_a_write_does_not_lose_the_settings_of_its_engine(run, shop, open_engine
     assert (count(shop, Order), count(shop, Entry)) == (1, 0)
 
 
-def test_a_connection_of_the_program_gets_its_settings_back(run, shop):
+def test_callers_connection_gets_its_settings_back(run, shop):
     with shop.connect() as connection:
         run(session_class(bind=connection), add_both)
         assert count(connection, Order) == 1
@@ -309,7 +317,7 @@ COMMITS = {
 @ENDED_ALREADY
 @pytest.mark.parametrize("how", COMMITS)
 @pytest.mark.parametrize("target", ["engine", "session"])
-def test_no_repetition_after_a_commit_of_the_function(run, shop, calls, target, how):
+def test_no_retry_after_the_function_has_committed_by_itself(run, shop, calls, target, how):
     def work(given):
         given.execute(sa.insert(Order))
         COMMITS[how](given)
@@ -320,7 +328,7 @@ def test_no_repetition_after_a_commit_of_the_function(run, shop, calls, target, 
     assert (count(shop, Order), len(calls)) == (1, 1)
 
 
-def test_a_token_that_was_committed_does_not_vouch_for_later_writes(run, shop, proxy):
+def test_lost_commit_is_not_taken_as_applied_because_of_an_earlier_commit(run, shop, proxy):
     def work(connection):
         connection.exec_driver_sql("COMMIT")
         connection.execute(sa.insert(Order))
@@ -331,7 +339,7 @@ def test_a_token_that_was_committed_does_not_vouch_for_later_writes(run, shop, p
     assert count(shop, Order) == 0
 
 
-def test_no_repetition_after_an_error_in_after_commit(run, shop, calls):
+def test_no_retry_after_an_error_in_after_commit(run, shop, calls):
     def fail(_session):
         raise locked()
 
@@ -342,7 +350,7 @@ def test_no_repetition_after_an_error_in_after_commit(run, shop, calls):
     assert (count(shop, Order), len(calls)) == (1, 1)
 
 
-def test_a_failed_flush_that_was_caught_is_no_success(run, shop):
+def test_swallowed_flush_error_still_fails_the_transaction(run, shop):
     def work(session):
         session.execute(sa.insert(Order), {"id": 1})
         session.add(Order(id=1))
@@ -354,7 +362,7 @@ def test_a_failed_flush_that_was_caught_is_no_success(run, shop):
     assert count(shop, Order) == 0
 
 
-def test_a_connection_that_is_lost_in_a_savepoint(run, shop, calls, proxy):
+def test_connection_loss_inside_a_savepoint_is_retried(run, shop, calls, proxy):
     """The failure of ROLLBACK TO must not hide the error that allows a repetition."""
 
     def work(session):

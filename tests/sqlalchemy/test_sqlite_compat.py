@@ -17,7 +17,7 @@ def scheme(request):
     return request.param
 
 
-def test_timeout_is_the_wait_for_another_writer(make_engine):
+def test_timeout_in_connect_args_sets_the_busy_timeout(make_engine):
     engine = make_engine(connect_args={"timeout": 20, "check_same_thread": False})
     with engine.connect() as connection:
         options = connection.connection.dbapi_connection.options
@@ -29,13 +29,15 @@ def test_timeout_is_the_wait_for_another_writer(make_engine):
 
 
 @pytest.mark.parametrize(("query", "is_limited"), [("", False), ("&timeout=30", True)])
-def test_the_wait_for_a_writer_is_no_limit_for_ddl(make_engine, query, is_limited):
+def test_only_the_url_timeout_counts_as_an_explicit_statement_timeout(
+    make_engine, query, is_limited
+):
     with make_engine(query, connect_args={"timeout": 30.0}).connect() as connection:
         driver = connection.connection.dbapi_connection
         assert (driver.options.busy_timeout, driver.executor.is_timeout_set) == (30, is_limited)
 
 
-def test_dates_that_the_driver_converts(make_engine):
+def test_dates_round_trip_with_detect_types_and_native_datetime(make_engine):
     """From "Compatibility with sqlite3 'native' date and datetime types" of SQLAlchemy's pages."""
     kinds = sa.Date, sa.TIMESTAMP, sa.DateTime
     table = sa.Table("t", sa.MetaData(), *(sa.Column(kind.__name__, kind) for kind in kinds))
@@ -49,7 +51,7 @@ def test_dates_that_the_driver_converts(make_engine):
         assert connection.execute(sa.select(table)).one() == (moment.date(), moment, moment)
 
 
-def test_pragmas_of_nightly_jobs(make_engine):
+def test_wal_checkpoint_and_optimize_answer_as_on_sqlite(make_engine):
     with make_engine(isolation_level="AUTOCOMMIT").connect() as connection:
         run = connection.exec_driver_sql
         assert run("PRAGMA wal_checkpoint(TRUNCATE)").one() == (0, 0, 0)
@@ -60,7 +62,7 @@ def test_pragmas_of_nightly_jobs(make_engine):
         assert run("SELECT tbl FROM sqlite_stat1").all() == [("item",)]
 
 
-def test_names_at_the_end_of_error_texts(make_engine):
+def test_error_messages_match_those_of_sqlite_exactly(make_engine):
     engine = make_engine()
     with engine.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE item (a UNIQUE, b NOT NULL)")
@@ -76,7 +78,7 @@ def test_names_at_the_end_of_error_texts(make_engine):
 
 
 @pytest.mark.parametrize("returning", ["", " RETURNING a"])
-def test_a_locked_database_says_so(make_engine, returning):
+def test_write_fails_as_database_is_locked_after_the_busy_timeout(make_engine, returning):
     engine = make_engine("&busy_timeout=0.2")
     with engine.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE item (a)")

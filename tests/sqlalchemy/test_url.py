@@ -70,7 +70,7 @@ def arguments(url):
         }),
     ],
 )  # fmt: skip
-def test_forms(scheme, rest, expected):
+def test_each_url_form_yields_the_expected_connect_arguments(scheme, rest, expected):
     url = f"{scheme}://{rest}"
     assert arguments(url) == expected
     assert arguments(make_url(url).render_as_string()) == expected
@@ -94,18 +94,18 @@ def test_forms(scheme, rest, expected):
         "h1/db?host=h2:port",
     ],
 )
-def test_what_is_refused_before_anything_is_sent(rest):
+def test_create_engine_refuses_an_invalid_url(rest):
     with pytest.raises(ArgumentError):
         create_engine(f"dqlite://{rest}")
 
 
-def test_an_unknown_option_names_the_nearest():
+def test_unknown_option_error_suggests_the_closest_name():
     with pytest.raises(ArgumentError) as caught:
         create_engine("dqlite://h1/db?busy_timeot=1")
     assert "busy_timeout" in str(caught.value)
 
 
-def test_hosts_separated_by_comma_with_ports_are_for_the_driver_alone():
+def test_sqlalchemy_cannot_parse_comma_separated_hosts_with_ports():
     with pytest.raises(ValueError, match="9001,h2:9002"):
         make_url(f"dqlite://{A},{B}/db")
 
@@ -117,7 +117,7 @@ def test_foreign_keys_option_wins_over_the_default():
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-def test_names(scheme):
+def test_each_scheme_has_the_expected_dialect_driver_and_pool(scheme):
     name, driver, pool = SCHEMES[scheme]
     engine = create_engine(f"{scheme}://h1/db")
     assert (engine.name, engine.driver) == (name, driver)
@@ -126,13 +126,15 @@ def test_names(scheme):
 
 
 @pytest.mark.parametrize("form", ["[{}]/{}", "/{1}?host={0}"])
-def test_other_forms_connect(scheme, create, cluster, database, form):
+def test_bracketed_and_query_string_host_lists_connect(scheme, create, cluster, database, form):
     engine = create(f"{scheme}://" + form.format(",".join(cluster.addresses), database))
     with engine.connect() as connection:
         assert connection.scalar(text("SELECT 42")) == 42
 
 
-def test_the_environment_names_the_cluster(scheme, create, cluster, database, monkeypatch):
+def test_url_without_a_host_uses_the_dqlite_cluster_variable(
+    scheme, create, cluster, database, monkeypatch
+):
     monkeypatch.delenv("DQLITE_URL", raising=False)
     monkeypatch.setenv("DQLITE_CLUSTER", ",".join(cluster.addresses))
     with create(f"{scheme}:///{database}").connect() as connection:
@@ -140,7 +142,7 @@ def test_the_environment_names_the_cluster(scheme, create, cluster, database, mo
 
 
 @pytest.mark.parametrize("spelling", ["dqlite", "dqlite+dbapi", "sqlite+dqlite"])
-def test_one_url_makes_both_engines(spelling, single, url_for):
+def test_same_url_works_for_sync_and_async_engines(spelling, single, url_for):
     url = url_for(single.addresses, spelling)
     blocking = create_engine(url)
     with blocking.begin() as connection:
@@ -206,7 +208,7 @@ def random_url(rng):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_all_readers_find_what_a_url_was_made_of(seed):
+def test_driver_and_dialect_parse_random_urls_identically(seed):
     rng = random.Random(seed)
     for _ in range(500):
         pieces, expected = random_url(rng)
@@ -247,7 +249,7 @@ def test_an_ambiguous_url_has_one_meaning_or_is_refused(seed):
 
 
 @pytest.mark.parametrize("rest", ["", "/db?timeout=3", "/db?dir=data"])
-def test_the_driver_finds_the_cluster_of_an_engine_without_a_host(rest, monkeypatch):
+def test_driver_and_dialect_resolve_a_url_without_a_host_identically(rest, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", f"dqlite+aio://ann:pw@{B}/app?timeout=9")
     driver, dialect = readings(f"sqlite+dqlite://{rest}")
     assert driver == dialect
@@ -263,7 +265,7 @@ def test_the_driver_finds_the_cluster_of_an_engine_without_a_host(rest, monkeypa
         (A, None, False),
     ],
 )
-def test_the_dialects_options_in_the_variable(rest, timezone, keys, monkeypatch):
+def test_dialect_options_come_from_dqlite_url_unless_overridden(rest, timezone, keys, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", f"dqlite://{B}/app?timezone=utc&foreign_keys=true")
     engine = create_engine(f"dqlite://{rest}")
     _, options = engine.dialect.create_connect_args(engine.url)
@@ -271,6 +273,6 @@ def test_the_dialects_options_in_the_variable(rest, timezone, keys, monkeypatch)
 
 
 @pytest.mark.parametrize("hosts", ["[::1]:1,[::2]", "[[::1]:1,[::2]]"])
-def test_a_list_of_ipv6_hosts(hosts):
+def test_list_of_ipv6_hosts_is_parsed(hosts):
     driver, dialect = readings(f"dqlite:///db?host={hosts}")
     assert driver.addresses == dialect.addresses == ("[::1]:1", "[::2]:9001")

@@ -23,7 +23,7 @@ NEEDS_JSONB = pytest.mark.skipif(not hasattr(sqlite, "JSONB"), reason="new in SQ
         ("sqlite+dqlite", ["sqlite"], 0),
     ],
 )
-def test_a_variant_for_sqlite_that_is_passed_over(db, use, names, count, caplog):
+def test_ignored_sqlite_type_variant_logs_a_warning(db, use, names, count, caplog):
     with db.begin() as connection:
         for number in range(2):
             kind = sa.String().with_variant(sa.String(collation="NOCASE"), *names)
@@ -71,7 +71,9 @@ def test_only_a_variant_that_matters_is_reported(make_engine, kind, variant, cou
         ("", LEVEL, {"isolation_level": "AUTOCOMMIT"}, 0),
     ],
 )
-def test_serializable_without_begin(make_engine, suffix, of_engine, of_connection, count, caplog):
+def test_serializable_without_a_begin_mode_warns_once(
+    make_engine, suffix, of_engine, of_connection, count, caplog
+):
     engine = make_engine(suffix, **of_engine)
     run_transaction(engine, lambda connection: connection.scalar(sa.select(1)))
     sa.inspect(engine).get_table_names()
@@ -82,7 +84,7 @@ def test_serializable_without_begin(make_engine, suffix, of_engine, of_connectio
     assert ["begin=immediate" in message for message in caplog.messages] == [True] * count
 
 
-def test_a_type_that_needs_its_variant_has_a_hint(make_engine, caplog):
+def test_type_that_compiles_only_with_its_sqlite_variant_logs_a_hint(make_engine, caplog):
     column = sa.Column("a", postgresql.CITEXT().with_variant(sa.Text, "sqlite"))
     with pytest.raises(sa.exc.CompileError):
         sa.Table("t", sa.MetaData(), column).create(make_engine())

@@ -36,7 +36,7 @@ def file(tmp_path):
     return tmp_path / "my app.db"
 
 
-def test_help_and_doctor(url):
+def test_help_and_doctor_commands_work_on_windows(url):
     assert "serve-status" in run("dqlite-py", "--help")
     assert "members run only on Linux" in run("dqlite-py", "doctor")
     assert "use three voters" in run("dqlite-py", "doctor", url, status=FAILED)
@@ -96,7 +96,7 @@ def test_the_status_page_takes_no_port_that_is_in_use(url):
     assert "cannot listen" in refusal
 
 
-def test_a_closed_port_has_a_reason():
+def test_connecting_to_a_closed_port_reports_connection_refused():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         with pytest.raises(dqlite_dbapi.OperationalError, match="refused"):

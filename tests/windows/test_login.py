@@ -15,7 +15,7 @@ from tests.support.logins import OLD
 pytestmark = pytest.mark.windows
 
 
-def test_secret_and_password_in_files_with_windows_line_ends(tmp_path):
+def test_login_accepts_secret_and_password_files_with_crlf(tmp_path):
     secret, password = tmp_path / "secret", tmp_path / "password"
     secret.write_text(f"{OLD}\n", newline="\r\n")
     login = {"user": "web", "password_file": password, "autocommit": True}

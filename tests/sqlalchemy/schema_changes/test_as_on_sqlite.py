@@ -175,7 +175,7 @@ def test_copy_from_makes_an_index_unique(site):
     assert not accepts(site, "b", 1, 1)
 
 
-def test_copy_from_counts_in_a_batch_that_only_renames(site):
+def test_copy_from_is_applied_even_if_the_batch_only_renames(site):
     site.script("CREATE TABLE t (b INTEGER)")
     table = sa.Table("t", sa.MetaData(), sa.Column("b", sa.Integer, nullable=False))
     site.batch(lambda batch: batch.alter_column("b", new_column_name="z"), copy_from=table)
@@ -190,21 +190,21 @@ def test_copy_from_may_have_the_new_column(site, is_stored):
     assert site.rows("SELECT * FROM t") == [(1, 0)]
 
 
-def test_an_int_key_becomes_automatic(site):
+def test_rebuild_makes_an_int_primary_key_auto_generated(site):
     site.script("CREATE TABLE t (id INT PRIMARY KEY, b INTEGER); INSERT INTO t VALUES (7, 1)")
     site.batch(relax)
     site.script("INSERT INTO t (b) VALUES (2)")
     assert site.rows("SELECT * FROM t") == [(7, 1), (8, 2)]
 
 
-def test_an_autoincrement_key_becomes_text(site):
+def test_autoincrement_key_can_be_changed_to_text(site):
     site.script("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (1)")
     site.batch(lambda batch: batch.alter_column("id", type_=sa.String(36)))
     assert site.rows("SELECT id FROM t") == [("1",)]
     assert [accepts(site, "id", value) for value in ("x", "1")] == [True, False]
 
 
-def test_what_is_missing_raises_alembics_errors(site):
+def test_dropping_a_missing_column_or_index_raises_alembics_usual_errors(site):
     site.script("CREATE TABLE t (a INTEGER, b INTEGER)")
     with pytest.raises(KeyError, match="fax"):
         site.batch(lambda batch: batch.drop_column("fax"))
@@ -214,14 +214,14 @@ def test_what_is_missing_raises_alembics_errors(site):
         site.batch(lambda batch: batch.drop_index("ix"))
 
 
-def test_an_index_may_be_dropped_after_its_successor_is_created(site):
+def test_batch_may_create_an_index_before_dropping_the_old_one_of_that_name(site):
     site.script("CREATE TABLE t (a INTEGER, b INTEGER); CREATE INDEX ix ON t (a)")
     site.batch(relax, lambda b: b.create_index("ix", ["b"]), lambda b: b.drop_index("ix"))
     assert site.rows("SELECT name FROM pragma_index_info('ix')") == [("b",)]
 
 
 @pytest.mark.parametrize("way", ["batch", "plain"])
-def test_a_revision_drops_the_index_that_alembic_has_left_behind(site, way):
+def test_dropping_alembics_leftover_temporary_index_name_succeeds(site, way):
     site.script("CREATE TABLE t (b INTEGER)")
     site.batch(relax, add(sa.Integer, index=True))
     if way == "batch":
@@ -247,7 +247,7 @@ def test_keys_stay_unnamed_until_a_convention_names_them(site):
 
 
 @pytest.mark.parametrize("clause", ["", "IF NOT EXISTS"])
-def test_a_later_release_restores_an_index_and_a_trigger(site, clause):
+def test_later_migration_can_recreate_an_index_and_a_trigger_that_a_batch_kept(site, clause):
     index = f"CREATE UNIQUE INDEX {clause} ix ON t (lower(a))"
     trigger = f"CREATE TRIGGER {clause} tr AFTER INSERT ON t BEGIN SELECT 'old'; END"
     site.script(f"CREATE TABLE t (a TEXT, b INTEGER); {index}; {trigger}")
@@ -257,7 +257,7 @@ def test_a_later_release_restores_an_index_and_a_trigger(site, clause):
     assert "'new'" in site.sql("tr")
 
 
-def test_a_later_release_restores_an_index_that_copy_from_lacked(site):
+def test_later_migration_can_recreate_an_index_that_copy_from_omitted(site):
     site.script("CREATE TABLE t (b INTEGER); CREATE INDEX ix ON t (b)")
     site.batch(relax, copy_from=sa.Table("t", sa.MetaData(), sa.Column("b", sa.Integer)))
     site.migrate(lambda op: op.create_index("ix", "t", ["b"], unique=True))
@@ -276,7 +276,7 @@ def test_an_index_of_another_table_is_not_replaced(site):
         site.migrate(lambda op: op.execute("CREATE INDEX ix ON t (b + 1)"))
 
 
-def test_schema_translate_map(site):
+def test_batch_honours_schema_translate_map(site):
     site.script("CREATE TABLE t (a INTEGER, b INTEGER); CREATE INDEX old ON t (a)")
     site.engine = site.engine.execution_options(schema_translate_map={"tenant": None})
     site.batch(
@@ -285,7 +285,7 @@ def test_schema_translate_map(site):
     assert site.rows("SELECT name FROM pragma_index_list('t')") == [("ix",)]
 
 
-def test_a_hook_for_add_column(site):
+def test_custom_compile_hook_for_add_column_is_applied(site):
     @compiles(AddColumn)
     def with_collation(element, compiler, **kw):
         return visit_add_column(element, compiler, **kw) + " COLLATE NOCASE"
@@ -298,7 +298,7 @@ def test_a_hook_for_add_column(site):
     assert "n TEXT COLLATE NOCASE" in site.sql()
 
 
-def test_a_check_that_another_column_widens_replaces_the_narrow_one(site):
+def test_check_widened_with_another_column_replaces_the_narrow_one(site):
     site.script("CREATE TABLE t (is_refund INTEGER DEFAULT 1, b INTEGER, CHECK (b > 0))")
     site.batch(lambda batch: batch.create_check_constraint("c", "(b > 0) OR is_refund"))
     assert accepts(site, "b", -1)

@@ -47,7 +47,7 @@ def watch(connection, sent=None):
         f"{ON_OTHER} BEGIN SELECT RAISE(ABORT, 'no; ' || new.x) FROM t WHERE b = new.x; END",
     ],
 )
-def test_what_uses_a_missing_column_is_named(connection, sql):
+def test_view_or_trigger_that_uses_a_dropped_column_is_named_in_the_error(connection, sql):
     connection.executescript(sql)
     dependents = watch(connection)
     connection.executescript(WITHOUT_B)
@@ -65,7 +65,7 @@ def test_what_uses_a_missing_column_is_named(connection, sql):
         'INSERT ON t WHEN "new"."b" BEGIN SELECT 1; END',
     ],
 )
-def test_a_trigger_needs_the_columns_of_its_own_table(connection, rest):
+def test_trigger_that_uses_a_dropped_column_of_its_own_table_is_reported(connection, rest):
     connection.execute(f"CREATE TRIGGER it AFTER {rest}")
     dependents = watch(connection)
     connection.executescript(f"{WITHOUT_B}; CREATE TRIGGER it AFTER {rest}")
@@ -73,7 +73,7 @@ def test_a_trigger_needs_the_columns_of_its_own_table(connection, rest):
         dependents.check()
 
 
-def test_a_name_that_sqlite_has_rewritten_as_a_string(connection):
+def test_broken_view_is_detected_after_sqlite_rewrote_its_column_as_a_string(connection):
     connection.execute('CREATE VIEW it AS SELECT "b", "text" FROM t')
     dependents = watch(connection)
     connection.execute("ALTER TABLE other RENAME COLUMN x TO y")
@@ -83,7 +83,7 @@ def test_a_name_that_sqlite_has_rewritten_as_a_string(connection):
         dependents.check()
 
 
-def test_a_full_text_table_needs_its_content(connection):
+def test_renaming_a_content_column_reports_the_broken_full_text_table(connection):
     connection.execute("CREATE VIRTUAL TABLE words USING fts5 (b, content = 't')")
     dependents = watch(connection)
     connection.execute("ALTER TABLE t RENAME COLUMN b TO c")
@@ -91,7 +91,7 @@ def test_a_full_text_table_needs_its_content(connection):
         dependents.check()
 
 
-def test_what_was_broken_or_is_dropped_or_repaired_is_no_error(connection):
+def test_already_broken_dropped_or_repaired_views_are_not_reported(connection):
     connection.executescript(
         "CREATE VIEW old AS SELECT b FROM t, nowhere; CREATE VIEW gone AS SELECT b FROM t;"
         'CREATE VIEW mended AS SELECT "b" FROM t; CREATE VIEW text AS SELECT a, "c" FROM t'
@@ -106,7 +106,7 @@ def test_what_was_broken_or_is_dropped_or_repaired_is_no_error(connection):
         dependents.check()
 
 
-def test_only_the_users_of_a_changed_table_are_tried_again(connection):
+def test_only_dependents_of_a_changed_table_are_rechecked(connection):
     for number in range(200):
         connection.execute(f"CREATE VIEW v{number} AS SELECT x FROM other")
     connection.execute("CREATE VIEW it AS SELECT a FROM t")

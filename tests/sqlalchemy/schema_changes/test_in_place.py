@@ -46,7 +46,7 @@ def tables(site):
 
 @pytest.mark.parametrize("way", ["batch", "plain", "offline"])
 @pytest.mark.parametrize("name", CHANGES)
-def test_no_row_is_copied(site, name, way):
+def test_changes_that_alter_table_supports_do_not_rebuild_the_table(site, name, way):
     call, new, gone = CHANGES[name]
     before = site.place()
     if way == "plain":
@@ -59,7 +59,7 @@ def test_no_row_is_copied(site, name, way):
 
 
 @pytest.mark.parametrize("name", ["drop", "not null", "null", "check", "no check"])
-def test_an_older_sqlite_rebuilds(site, name):
+def test_older_sqlite_falls_back_to_a_table_rebuild(site, name):
     call, new, gone = CHANGES[name]
     before = site.place()
     site.engine.dialect.server_version_info = (3, 34, 1)
@@ -69,7 +69,7 @@ def test_an_older_sqlite_rebuilds(site, name):
     assert gone is None or gone not in site.sql()
 
 
-def test_a_leader_that_lacks_a_statement_rebuilds(site):
+def test_table_is_rebuilt_if_the_leader_rejects_the_alter_syntax(site):
     """The engine knows the version of the first leader only."""
 
     @sa.event.listens_for(site.engine, "before_cursor_execute", retval=True)
@@ -82,7 +82,7 @@ def test_a_leader_that_lacks_a_statement_rebuilds(site):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
-def test_plain_operations_rebuild_where_they_must(site):
+def test_operations_outside_a_batch_rebuild_the_table_when_needed(site):
     def upgrade(op):
         op.alter_column("t", "b", type_=sa.Text, server_default="7")
         op.create_unique_constraint("uq", "t", ["a"])
@@ -94,14 +94,14 @@ def test_plain_operations_rebuild_where_they_must(site):
     assert "CONSTRAINT uq UNIQUE (a)" in site.sql()
 
 
-def test_rows_that_break_a_new_constraint(site):
+def test_adding_a_constraint_that_rows_violate_raises_integrity_error(site):
     with pytest.raises(sa.exc.IntegrityError, match=r"NOT NULL constraint failed: t\.c"):
         site.batch(lambda batch: batch.alter_column("c", nullable=False))
     with pytest.raises(sa.exc.IntegrityError, match="CHECK constraint failed: big"):
         site.batch(lambda batch: batch.create_check_constraint("big", "b > 5"))
 
 
-def test_a_check_that_is_null_for_a_row_holds(site):
+def test_new_check_accepts_existing_rows_for_which_it_is_null(site):
     site.batch(lambda batch: batch.create_check_constraint("big", "c > 5"))
     with pytest.raises(sa.exc.IntegrityError, match="big"):
         site.script("UPDATE t SET c = 1")
@@ -116,7 +116,7 @@ def test_a_check_that_is_null_for_a_row_holds(site):
         (lambda op: op.drop_column("absent", "a"), "no such table"),
     ],
 )
-def test_mistakes_raise_what_sqlite_raises(site, upgrade, message):
+def test_invalid_operations_raise_sqlites_own_errors(site, upgrade, message):
     with pytest.raises(sa.exc.OperationalError, match=message):
         site.migrate(upgrade)
 
@@ -131,7 +131,7 @@ def test_mistakes_raise_what_sqlite_raises(site, upgrade, message):
         (lambda b: b.add_column(sa.Column("n", sa.Date, server_default=sa.func.now())), "column n"),
     ],
 )
-def test_a_script_says_what_it_cannot_do(site, call, reason):
+def test_offline_mode_explains_why_a_change_needs_copy_from(site, call, reason):
     with pytest.raises(CommandError, match=f"{reason}.* without --sql.*copy_from"):
         site.offline(call)
 
@@ -140,14 +140,14 @@ def renames(*pairs):
     return [lambda b, p=pair: b.alter_column(p[0], new_column_name=p[1]) for pair in pairs]
 
 
-def test_columns_pass_their_names_on(site):
+def test_batch_can_rotate_column_names_and_views_follow(site):
     site.script("CREATE VIEW v AS SELECT a, b FROM t")
     site.batch(*renames("ab", "bc", "ca"))
     assert site.rows("SELECT a, b, c FROM t") == [(None, "x", 2)]
     assert site.rows("SELECT * FROM v") == [("x", 2)]
 
 
-def test_a_script_swaps_names_and_guesses_no_further(site):
+def test_offline_script_swaps_column_names_but_fails_on_an_ambiguous_chain(site):
     site.offline(*renames("ab", "ba"))
     with pytest.raises(sa.exc.OperationalError, match="duplicate column name"):
         site.offline(*renames("ab", "bz"))
@@ -155,7 +155,7 @@ def test_a_script_swaps_names_and_guesses_no_further(site):
 
 
 @pytest.mark.parametrize("way", ["batch", "offline"])
-def test_a_column_is_renamed_twice(site, way):
+def test_column_can_be_renamed_twice_in_one_batch(site, way):
     getattr(site, way)(*renames("az", "ba", "zb"))
     assert site.rows("SELECT a, b FROM t") == [(2, "x")]
 
@@ -168,7 +168,7 @@ def test_a_new_column_takes_the_name_of_a_renamed_one(site):
     assert site.rows("SELECT old, a FROM t") == [("x", 5)]
 
 
-def test_a_view_that_is_broken_already_is_in_nobodys_way(site):
+def test_already_broken_view_does_not_block_in_place_changes(site):
     site.script(
         "CREATE VIEW old AS SELECT * FROM p, gone;"
         "CREATE TRIGGER its INSTEAD OF DELETE ON old BEGIN SELECT 1; END"
@@ -201,7 +201,7 @@ def test_a_run_that_breaks_a_view_and_a_trigger_names_both(site):
     assert site.rows("SELECT * FROM v") == [("x",)]
 
 
-def test_if_exists_and_if_not_exists(site):
+def test_if_exists_and_if_not_exists_make_operations_repeatable(site):
     def upgrade(op):
         for _ in range(2):
             op.add_column("t", key(), if_not_exists=True)

@@ -39,7 +39,7 @@ def test_a_keyword_without_effect_gives_one_warning(site, caplog, keyword, remed
     assert "b NOT NULL" in site.sql()
 
 
-def test_harmless_keywords_and_operations(site, caplog):
+def test_comments_and_keywords_of_other_databases_are_ignored_silently(site, caplog):
     site.batch(
         lambda batch: batch.drop_index("ix", postgresql_concurrently=True),
         lambda batch: batch.drop_column("a", mssql_drop_default=True, existing_type=sa.Text()),

@@ -47,7 +47,7 @@ def stamps(site, fill=FILL):
 
 @pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
 @pytest.mark.parametrize("restore", RESTORES)
-def test_a_trigger_does_not_fire_between_a_batch_and_its_creation(site, restore, caplog):
+def test_trigger_is_suspended_from_a_rebuild_until_the_revision_recreates_it(site, restore, caplog):
     site.migrate(revision(FILL, rebuild, FILL, rebuild, *restore, FILL))
     assert stamps(site) == (2, 3)
     assert not caplog.messages
@@ -103,7 +103,7 @@ def test_a_trigger_stays_suspended_after_a_rollback(site):
 
 @pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
 @pytest.mark.parametrize("fill", [fill_by_second_connection, in_block(fill_by_second_connection)])
-def test_a_failed_run_resumes_what_it_suspended_for_a_second_connection(site, fill, caplog):
+def test_failed_migration_restores_triggers_suspended_for_a_second_connection(site, fill, caplog):
     with pytest.raises(sa.exc.OperationalError, match="nothing"):
         site.migrate(revision(rebuild, "COMMIT", fill, "DROP TABLE nothing_"))
     assert "fire for no connection: stamp" in caplog.text
@@ -121,13 +121,13 @@ def test_a_suspended_trigger_follows_a_renamed_column(site):
     assert stamps(site, "UPDATE t SET z = 1") == (0, 1)
 
 
-def test_a_kept_trigger_beside_another_one_for_its_event(site, caplog):
+def test_new_trigger_for_the_same_event_as_a_preserved_one_logs_a_warning(site, caplog):
     site.migrate(revision(rebuild, STAMP.replace("stamp", "other").replace("+ 1", "+ 2")))
     assert "fires beside the new other" in caplog.text
 
 
 @pytest.mark.parametrize("then", [FILL, "ALTER TABLE t RENAME TO u"])
-def test_a_trigger_goes_with_the_column_that_it_needs(site, then, caplog):
+def test_dropping_a_column_drops_the_trigger_that_uses_it_with_a_warning(site, then, caplog):
     def drop(op):
         with op.batch_alter_table("t") as batch:
             batch.drop_column("n")
@@ -137,7 +137,7 @@ def test_a_trigger_goes_with_the_column_that_it_needs(site, then, caplog):
     assert "trigger stamp no longer works" in caplog.text
 
 
-def test_a_full_text_table_stays_in_step(site):
+def test_trigger_that_feeds_a_full_text_table_keeps_firing_after_a_rebuild(site):
     site.script(
         "CREATE VIRTUAL TABLE f USING fts5(a);"
         "CREATE TRIGGER copy AFTER UPDATE OF a ON t BEGIN INSERT INTO f VALUES (new.a); END"
@@ -148,7 +148,7 @@ def test_a_full_text_table_stays_in_step(site):
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
 @pytest.mark.parametrize("restore", RESTORES)
-def test_a_trigger_that_has_overwritten_rows_fails_the_run(site, restore):
+def test_recreating_a_preserved_trigger_that_has_already_fired_fails_the_run(site, restore):
     with pytest.raises(CommandError, match=r"trigger stamp again.*strict_migrations=false"):
         site.migrate(revision(rebuild, FILL, rebuild, *restore))
     assert stamps(site) == (0, 1)
@@ -171,7 +171,7 @@ def test_a_trigger_that_has_fired_may_get_a_new_version(site, caplog):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_the_writes_of_an_earlier_revision_only_cause_a_warning(site, caplog):
+def test_recreating_a_trigger_that_fired_in_an_earlier_revision_only_warns(site, caplog):
     with site.engine.connect() as connection:
         run_revisions(connection, [rebuild, revision(FILL), revision(STAMP)])
     assert "creates trigger stamp again" in caplog.text
@@ -182,7 +182,7 @@ def test_a_trigger_may_be_dropped_after_an_equal_one_has_replaced_it(site):
     assert stamps(site) == (0, 1)
 
 
-def test_the_batch_was_in_an_earlier_run(site, caplog):
+def test_trigger_guard_also_applies_when_the_rebuild_was_in_an_earlier_run(site, caplog):
     site.migrate(rebuild)
     with pytest.raises(CommandError, match="trigger stamp again"):
         site.migrate(revision(FILL, STAMP))

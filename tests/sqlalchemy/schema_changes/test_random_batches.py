@@ -274,7 +274,7 @@ def release(engine, *upgrades):
 
 @pytest.mark.timeout(max(120, EXAMPLES))
 @pytest.mark.filterwarnings("ignore::UserWarning", "ignore::sqlalchemy.exc.SAWarning")
-def test_a_history_ends_as_on_sqlite(db, caplog):
+def test_random_migration_history_gives_the_same_result_as_on_sqlite(db, caplog):
     caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
     plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
     outcomes = Counter()
@@ -330,7 +330,7 @@ def try_family(seed, db, plain):
 
 
 @pytest.mark.timeout(max(120, EXAMPLES))
-def test_writes_between_the_changes_give_no_child_another_parent(make_engine):
+def test_random_migrations_never_attach_a_child_row_to_the_wrong_parent(make_engine):
     db = make_engine("&foreign_keys=true")
     plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
     enforce_foreign_keys(plain)
@@ -373,7 +373,7 @@ def try_one_run(seed, db):
 
 
 @pytest.mark.timeout(max(120, EXAMPLES))
-def test_one_run_ends_as_a_run_for_each_revision(make_engine):
+def test_running_all_revisions_at_once_equals_running_them_one_by_one(make_engine):
     db, lengths = make_engine("&foreign_keys=true"), []
     for seed in range(FIRST, FIRST + (EXAMPLES + 2) // 3):
         print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")

@@ -39,7 +39,7 @@ def columns(site):
     return [row[1] for row in site.rows("PRAGMA table_info(t)")]
 
 
-def test_the_text_stays_as_it_was_written(site):
+def test_rebuild_preserves_the_original_table_sql_including_comments(site):
     body = """(
   a VARCHAR(80) UNIQUE ON CONFLICT IGNORE COLLATE NOCASE, -- the address, if any
   /* in cents */ b INTEGER DEFAULT -1 CHECK (b <> 0) REFERENCES p ON DELETE SET NULL NOT DEFERRABLE,
@@ -51,7 +51,7 @@ def test_the_text_stays_as_it_was_written(site):
     assert site.sql() == f'CREATE TABLE "t" {body.replace("INTEGER", "BIGINT")}'
 
 
-def test_unusual_definitions(site):
+def test_rebuild_preserves_constraints_written_in_unusual_syntax(site):
     site.script(
         """CREATE TABLE t ('a' "my type"CONSTRAINT idle, b CHECK (t.b <> "text")DEFAULT NULL NULL,
         generated generated, UNIQUE ('a') CHECK (b > 0) CONSTRAINT gone UNIQUE (b));
@@ -64,7 +64,7 @@ def test_unusual_definitions(site):
             site.script(f"INSERT INTO t (text, b) VALUES ({values})")
 
 
-def test_search_goes_on(site):
+def test_rebuild_preserves_full_text_triggers_indexes_and_statistics(site):
     site.script(SEARCH + "ANALYZE")
     before = site.sql("lowered"), site.rows("SELECT * FROM sqlite_stat1 WHERE tbl = 't'")
     site.batch(widen)
@@ -90,7 +90,7 @@ def test_a_revision_may_create_triggers_and_indexes_again(site, change):
     assert "'new'" in site.sql("Feed")
 
 
-def test_a_script_of_the_driver_may_create_a_trigger_again(site):
+def test_executescript_can_recreate_a_trigger_after_a_rebuild(site):
     site.script(SEARCH)
 
     def upgrade(op):
@@ -110,7 +110,7 @@ def test_a_view_follows_a_column_that_is_renamed_and_changed(site):
     assert site.rows("SELECT * FROM v") == [("2",)]
 
 
-def test_on_conflict_loses_no_row_in_the_copy(site):
+def test_rebuild_fails_instead_of_losing_rows_to_on_conflict_replace(site):
     site.script("CREATE TABLE t (b TEXT UNIQUE ON CONFLICT REPLACE)")
     site.script("INSERT INTO t VALUES ('1'), ('01')")
     with pytest.raises(sa.exc.IntegrityError):
@@ -143,7 +143,7 @@ def test_a_collation_changes_only_if_it_is_named(site):
 
 
 @pytest.mark.parametrize("name", [None, "kind"])
-def test_an_enum_gets_more_values(site, name):
+def test_adding_enum_values_widens_the_check_constraint(site, name):
     def enum(*values):
         return sa.Enum(*values, name=name, create_constraint=True)
 
@@ -154,13 +154,13 @@ def test_an_enum_gets_more_values(site, name):
         site.script("INSERT INTO t VALUES ('z')")
 
 
-def test_an_automatic_key_stays_one(site):
+def test_primary_key_stays_auto_generated_after_a_change_to_bigint(site):
     site.script("CREATE TABLE t (b INTEGER PRIMARY KEY)")
     site.batch(widen)
     assert site.rows("INSERT INTO t DEFAULT VALUES RETURNING b") == [(1,)]
 
 
-def test_the_second_key_of_a_column_stays(site):
+def test_two_foreign_keys_of_one_column_are_kept_and_dropped_separately(site):
     site.script(TWO_KEYS)
     site.batch(drop("uq"))
     assert parents(site) == ["p", "q"]
@@ -170,7 +170,7 @@ def test_the_second_key_of_a_column_stays(site):
     assert parents(site) == ["p"]
 
 
-def test_a_default_name_outlasts_a_rename(site):
+def test_constraint_can_be_dropped_by_its_default_name_after_a_column_rename(site):
     """Earlier releases stored these names when a batch dropped any constraint."""
     site.script(TWO_KEYS)
     site.batch(drop("uq"))
@@ -187,7 +187,7 @@ def test_each_constraint_has_a_name_to_drop_it_by(site):
     assert site.sql() == 'CREATE TABLE "t" (a, b, CHECK (a > 0))'
 
 
-def test_postgresqls_default_names(site):
+def test_constraints_can_be_dropped_by_their_postgresql_default_names(site):
     long = "x" * 70
     site.script(
         f"""CREATE TABLE t (a PRIMARY KEY, b UNIQUE CHECK (b > 0) CHECK (b < 9), c REFERENCES t,
@@ -212,14 +212,14 @@ def test_a_key_that_refers_to_another_table_becomes_bigint(site):
     assert "b BIGINT" in site.sql()
 
 
-def test_a_default_that_the_server_has_too_needs_no_rebuild(site):
+def test_python_default_equal_to_the_server_default_needs_no_rebuild(site):
     site.script("CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 2)")
     before, new = site.place(), sa.Column("n", sa.Integer, default=0, server_default="0")
     site.batch(lambda batch: batch.add_column(new), lambda batch: batch.drop_column("a"))
     assert (site.place(), site.rows("SELECT * FROM t")) == (before, [(2, 0)])
 
 
-def test_a_script_fills_in_a_default(site):
+def test_offline_script_fills_in_a_constant_default_and_refuses_a_callable(site):
     site.script("CREATE TABLE t (b INTEGER); INSERT INTO t VALUES (1)")
 
     def run(default):
@@ -233,7 +233,7 @@ def test_a_script_fills_in_a_default(site):
     assert site.rows("SELECT * FROM t") == [(1, "it's")]
 
 
-def test_what_goes_with_a_column(site, caplog):
+def test_dropping_a_column_also_drops_its_constraints(site, caplog):
     site.script(
         "CREATE TABLE t (a, b, c, PRIMARY KEY (a, b), UNIQUE (b, c), CHECK (b > c),"
         ' CONSTRAINT ck CHECK ("b" > 0)); CREATE INDEX ix ON t (b)'
@@ -251,13 +251,13 @@ def test_what_goes_with_a_column(site, caplog):
         ("); CREATE INDEX ix ON t (a) WHERE b", "index ix"),
     ],
 )
-def test_a_column_that_another_part_needs_is_not_dropped(site, rest, user):
+def test_column_used_by_a_computed_column_check_or_index_cannot_be_dropped(site, rest, user):
     site.script(f"CREATE TABLE t (a, b{rest}")
     with pytest.raises(CommandError, match=f"cannot drop t.b: {user} uses it"):
         site.batch(lambda batch: batch.drop_column("b"))
 
 
-def test_indexes_of_a_renamed_column(site):
+def test_old_and_new_indexes_follow_a_renamed_column(site):
     site.script("CREATE TABLE t (a, b); CREATE INDEX old ON t (b)")
     site.batch(
         lambda batch: batch.alter_column("b", new_column_name="c"),
@@ -273,7 +273,7 @@ def test_indexes_of_a_renamed_column(site):
 
 
 @pytest.mark.parametrize("schema", [None, "other"])
-def test_a_table_outside_the_main_schema(site, schema):
+def test_rebuild_works_in_temp_and_attached_schemas(site, schema):
     prefix = f"{schema or 'temp'}."
     site.script("ATTACH '' AS other")
     site.script(f"CREATE TABLE {prefix}t (a, b); CREATE INDEX {prefix}ix ON t (a)")
@@ -291,7 +291,7 @@ def test_a_virtual_table_is_not_rebuilt(site):
 # --- the arguments of batch_alter_table
 
 
-def test_recreate(site):
+def test_recreate_never_forbids_and_always_forces_a_rebuild(site):
     site.script("CREATE TABLE t (a, b)")
     before = site.place()
     with pytest.raises(CommandError, match='Remove recreate="never"'):
@@ -316,7 +316,7 @@ def test_copy_from_replaces_the_stored_definition(site, way):
     assert sorted(site.rows(indexes)) == [("ix", "z"), ("new", "z")]
 
 
-def test_copy_from_keeps_what_reflection_lacks(site):
+def test_reflected_copy_from_keeps_autoincrement_and_collation(site):
     site.script(
         "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a TEXT COLLATE NOCASE, b INT)"
     )
@@ -325,7 +325,7 @@ def test_copy_from_keeps_what_reflection_lacks(site):
     assert "NOCASE" in site.sql()
 
 
-def test_a_script_may_create_a_trigger_again(site):
+def test_offline_batch_replaces_an_index_and_keeps_the_trigger(site):
     site.script(SEARCH)
     table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Text), sa.Column("b", sa.Integer))
 
@@ -348,7 +348,7 @@ def test_a_later_script_replaces_a_trigger_and_an_index_on_expressions(site):
     assert "upper(a)" in site.sql("lowered")
 
 
-def test_reflect_args_and_reflect_kwargs(site):
+def test_rebuild_applies_reflect_args_and_reflect_kwargs(site):
     site.script("CREATE TABLE p (id INTEGER PRIMARY KEY)")
     site.script("CREATE TABLE t (a INT UNIQUE ON CONFLICT IGNORE, b INT, c REFERENCES p, d INT, e)")
 
@@ -371,7 +371,7 @@ def test_reflect_args_and_reflect_kwargs(site):
     )
 
 
-def test_table_args_and_table_kwargs(site):
+def test_rebuild_applies_table_args_and_table_kwargs(site):
     site.script(
         "CREATE TABLE t (id INTEGER NOT NULL, a TEXT UNIQUE, PRIMARY KEY (id), CHECK (id > 0))"
     )
@@ -391,13 +391,13 @@ def test_table_args_and_table_kwargs(site):
     assert "AUTOINCREMENT" not in site.sql()
 
 
-def test_arguments_that_have_no_effect_are_named(site, caplog):
+def test_ignored_table_args_log_a_warning(site, caplog):
     site.script("CREATE TABLE t (a, b)")
     site.batch(lambda b: b.create_index("ix", ["a"]), table_args=[sa.CheckConstraint("a > 0")])
     assert 'the batch of t ignores table_args, as in Alembic: pass recreate="always"' in caplog.text
 
 
-def test_naming_convention(site):
+def test_naming_convention_names_the_unnamed_constraints(site):
     site.script(TWO_KEYS.replace("c,", "c PRIMARY KEY,"))
     convention = {
         "fk": "%(column_0_name)s_to_%(referred_table_name)s_%(referred_column_0_name)s",
@@ -412,7 +412,7 @@ def test_naming_convention(site):
     assert found.get_pk_constraint("t")["name"] == "key_of_t"
 
 
-def test_the_order_of_columns(site):
+def test_rebuild_honours_the_requested_column_order(site):
     site.script("CREATE TABLE t (a, b, c); INSERT INTO t VALUES (1, 2, 3)")
 
     def add(name, **place):

@@ -33,7 +33,7 @@ def test_a_new_key_replaces_the_unnamed_one(site, caplog, old, way):
     assert "ON DELETE CASCADE replaces" in caplog.text
 
 
-def test_other_keys_stay_beside_a_new_one(site):
+def test_different_existing_constraints_are_kept_when_new_ones_are_added(site):
     site.script(f"{PARENT} CREATE TABLE t (a REFERENCES p (code), UNIQUE (a COLLATE NOCASE))")
     site.batch(
         lambda batch: batch.create_foreign_key("fk", "p", ["a"], ["id"]),
@@ -60,13 +60,13 @@ def test_a_check_replaces_only_one_of_the_same_columns_and_only_in_a_batch(site,
     assert caplog.messages == ["in t, CONSTRAINT ck CHECK (a >= 0) replaces CHECK (a > 0)"]
 
 
-def test_a_list_of_values_that_no_enum_has_made_stays(site):
+def test_type_change_keeps_a_handwritten_in_list_check(site):
     site.script("CREATE TABLE t (b VARCHAR(10), CHECK (b IN ('x', 'y')))")
     site.batch(lambda batch: batch.alter_column("b", type_=sa.String(20)))
     assert "CHECK" in site.sql()
 
 
-def test_the_log_names_what_alembic_would_have_lost(site, caplog):
+def test_log_lists_the_preserved_objects_that_alembics_own_rebuild_would_lose(site, caplog):
     caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
     site.script(
         f"""{PARENT} CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a VARCHAR(80) UNIQUE,
@@ -108,7 +108,7 @@ def test_a_create_that_fails_leaves_the_old_object(site, caplog):
         site.script("CREATE INDEX ix ON t (a + 3)")  # outside a migration
 
 
-def test_a_column_with_values_is_not_added_again(site):
+def test_adding_a_column_that_already_exists_with_data_fails(site):
     site.script("CREATE TABLE t (b, n); INSERT INTO t VALUES (1, 2)")
     with pytest.raises(sa.exc.OperationalError, match="duplicate column name: n"):
         site.batch(relax, lambda batch: batch.add_column(sa.Column("n", sa.Integer)))

@@ -80,14 +80,16 @@ def on_sqlite(site, tmp_path):
 
 
 @pytest.mark.parametrize("warning", HARMLESS)
-def test_what_loses_no_value_runs_with_a_warning(site, on_sqlite, warning, caplog):
+def test_lossless_revision_matches_sqlite_and_logs_a_warning(site, on_sqlite, warning, caplog):
     site.migrate(HARMLESS[warning])
     assert warning in caplog.text
     assert site.rows(ROWS) == on_sqlite(HARMLESS[warning])
 
 
 @pytest.mark.parametrize("name", HARMFUL)
-def test_a_refusal_names_the_option_that_lifts_it(site, on_sqlite, name, make_engine):
+def test_lossy_revision_is_refused_unless_strict_migrations_is_false(
+    site, on_sqlite, name, make_engine
+):
     before = site.rows(ROWS)
     with pytest.raises((CommandError, sa.exc.DBAPIError)) as caught:
         site.migrate(HARMFUL[name])
@@ -99,20 +101,20 @@ def test_a_refusal_names_the_option_that_lifts_it(site, on_sqlite, name, make_en
     assert site.rows(ROWS) == on_sqlite(HARMFUL[name])
 
 
-def test_a_view_still_protects_its_column(site):
+def test_dropping_a_column_that_a_view_uses_is_refused(site):
     site.script("CREATE TABLE t (a, b); CREATE VIEW v AS SELECT b FROM t")
     with pytest.raises(CommandError, match="breaks view v"):
         site.migrate(batch("drop_column", "b"))
 
 
-def test_a_forced_date_keeps_its_day(site, make_engine):
+def test_non_strict_datetime_to_date_conversion_keeps_the_date_part(site, make_engine):
     site.engine = make_engine("&strict_migrations=false")
     site.script("CREATE TABLE t (a DATETIME); INSERT INTO t VALUES ('2024-02-29 12:30'), ('soon')")
     site.migrate(batch("alter_column", "a", type_=sa.Date))
     assert site.rows("SELECT a FROM t") == [("2024-02-29",), ("soon",)]
 
 
-def test_the_option_is_checked_and_may_be_in_the_variable(monkeypatch):
+def test_strict_migrations_is_validated_and_can_come_from_dqlite_url(monkeypatch):
     with pytest.raises(sa.exc.ArgumentError, match="must be true or false, not 'never'"):
         sa.create_engine("dqlite://127.0.0.1:1/app?strict_migrations=never")
     monkeypatch.setenv("DQLITE_URL", "dqlite://127.0.0.1:1/app?strict_migrations=false")

@@ -46,7 +46,9 @@ with contextlib.suppress(OSError):
 @pytest.mark.parametrize(
     ("script", "reason"), [("assert False", "status 1"), (HIDDEN_LOOKUP, "another host")]
 )
-def test_a_bad_job_fails_the_run(script, reason, tmp_path, monkeypatch, capsys):
+def test_script_that_fails_or_looks_up_another_host_fails_the_suite(
+    script, reason, tmp_path, monkeypatch, capsys
+):
     (tmp_path / "applications" / "keystone").mkdir(parents=True)
     (tmp_path / "run_keystone.py").write_text(script, encoding="utf-8")
     monkeypatch.setattr(comparison, "BUILD", tmp_path)

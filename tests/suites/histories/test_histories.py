@@ -55,7 +55,7 @@ def subjects(connection, theirs, ours):
         (", ('y', 1, 'right', 8)", "", "player::fewer rows"),
     ],
 )
-def test_a_difference_is_found(connection, old, new, subject):
+def test_comparison_reports_each_kind_of_database_difference(connection, old, new, subject):
     assert subjects(connection, SCRIPT, SCRIPT.replace(old, new)) == [subject]
 
 
@@ -64,12 +64,12 @@ def test_more_rows_do_not_hide_a_changed_value(connection):
     assert subjects(connection, SCRIPT, ours) == ["team::more rows", "team::values of name"]
 
 
-def test_spelling_is_no_difference(connection):
+def test_comparison_ignores_sql_quoting_and_formatting(connection):
     respelled = SCRIPT.replace("(side IN ('left', 'right'))", "((\"side\" in ('left','right')))")
     assert subjects(connection, SCRIPT, respelled.replace("(side)", "([side] ASC)")) == []
 
 
-def test_only_the_time_of_the_run_may_differ(connection):
+def test_comparison_ignores_only_timestamps_from_the_day_of_the_run(connection):
     def at(time):
         return SCRIPT.replace("7)", f"'{time}')")
 
@@ -77,7 +77,7 @@ def test_only_the_time_of_the_run_may_differ(connection):
     assert subjects(connection, at("2023-01-01 10:00:00"), at("2023-01-01 11:00:00"))
 
 
-def test_samples_fit_keys_and_checks(connection):
+def test_generated_sample_rows_satisfy_keys_and_checks(connection):
     connection.executescript(f"PRAGMA foreign_keys = ON; {SCRIPT}")
     samples = Samples(connection, {}, Application("game", (), ""))
     for name, table in list(read_state(connection, {}).items()) * 20:
