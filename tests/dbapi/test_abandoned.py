@@ -82,7 +82,7 @@ def ctrl_c(addresses, database):
 @pytest.mark.parametrize(
     "give_up", [time_out, time_out_in_transaction, cancel, cancel_a_task, ctrl_c]
 )
-def test_the_members_become_idle(victims, database, give_up):
+def test_abandoned_statements_stop_running_on_the_members(victims, database, give_up):
     """Six of them would keep all threads of a member busy."""
     pids = [member.pid for member in victims.members]
     # Six transactions of 0.4 s, tried three times each, keep the database locked for 7 s.
@@ -109,7 +109,7 @@ class SlowNetwork(SwallowingProxy):
         return is_open
 
 
-def test_rows_on_their_way_do_not_hold_up_the_next_statement(single, database):
+def test_closing_an_endless_result_does_not_delay_the_next_statement(single, database):
     """The member has sent megabytes before it learns that nobody wants them."""
     rows = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT hex(x) FROM c"
     with (

@@ -28,7 +28,7 @@ def count(connection):
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_the_token_tells_what_became_of_the_transaction(driver, connection, end):
+def test_was_applied_reports_commit_or_rollback_by_token(driver, connection, end):
     token = driver.begin(connection)
     assert connection.in_transaction
     connection.execute("INSERT INTO t VALUES (1)")
@@ -38,7 +38,7 @@ def test_the_token_tells_what_became_of_the_transaction(driver, connection, end)
 
 
 @pytest.mark.parametrize(("mishap", "applied"), [("answer", True), ("request", False)])
-def test_a_lost_answer_to_commit(driver, connection, proxy, mishap, applied):
+def test_was_applied_resolves_a_lost_commit(driver, connection, proxy, mishap, applied):
     token = driver.begin(connection)
     connection.execute("INSERT INTO t VALUES (1)")
     proxy.mishaps[:] = [mishap]
@@ -49,7 +49,9 @@ def test_a_lost_answer_to_commit(driver, connection, proxy, mishap, applied):
 
 
 @pytest.mark.parametrize("then", ["rollback", "read", "write", "script", "end of block"])
-def test_a_lost_commit_fails_again_until_the_program_goes_on(connection, proxy, then):
+def test_repeated_commit_stays_unknown_until_the_next_statement_or_rollback(
+    connection, proxy, then
+):
     with connection:
         connection.execute("INSERT INTO t VALUES (1)")
         proxy.mishaps[:] = ["request"]
@@ -68,7 +70,7 @@ def test_a_lost_commit_fails_again_until_the_program_goes_on(connection, proxy, 
     assert count(connection) == (then in ("write", "script"))
 
 
-def test_commit_transaction_settles_a_lost_commit(driver, connection, proxy):
+def test_commit_transaction_resolves_a_lost_commit(driver, connection, proxy):
     def write(mishap):
         driver.begin(connection)
         connection.execute("INSERT INTO t VALUES (1)")
@@ -81,7 +83,7 @@ def test_commit_transaction_settles_a_lost_commit(driver, connection, proxy):
     assert count(connection) == 1
 
 
-def test_a_token_ends_with_its_transaction(driver, connection, proxy):
+def test_token_is_not_reused_for_the_next_transaction(driver, connection, proxy):
     driver.begin(connection)
     connection.commit()
     connection.execute("INSERT INTO t VALUES (1)")
@@ -91,7 +93,7 @@ def test_a_token_ends_with_its_transaction(driver, connection, proxy):
     assert caught.value.token is None
 
 
-def test_it_needs_a_transaction_of_its_own(driver, connection):
+def test_begin_transaction_is_refused_in_an_open_transaction(driver, connection):
     connection.execute("INSERT INTO t VALUES (1)")
     with pytest.raises(ProgrammingError):
         driver.begin(connection)
@@ -112,7 +114,7 @@ def test_a_database_that_stays_busy_leaves_no_transaction(driver, connection, co
     assert driver.was_applied(connection, token) is False
 
 
-def test_the_token_takes_the_write_lock(driver, connection, connect):
+def test_inserting_the_token_takes_the_write_lock(driver, connection, connect):
     """After a BEGIN IMMEDIATE, other writers would wait for one more round trip."""
     driver.begin(connection)  # makes the table
     connection.commit()

@@ -31,7 +31,7 @@ def in_a_loop(test):
 
 
 @in_a_loop
-async def test_rows_belong_to_their_cursor(single, database):
+async def test_cancelled_cursor_takes_no_rows_from_the_next_query(single, database):
     async with connect(single.addresses, database) as connection:
         first = await connection.execute(NUMBERS, (300_000, 0))
         with pytest.raises(asyncio.TimeoutError):
@@ -79,7 +79,7 @@ async def test_a_cancelled_block_leaves_the_connection_usable(single, database):
 
 
 @in_a_loop
-async def test_a_closed_connection_stays_closed(single, database):
+async def test_closing_aborts_a_running_write(single, database):
     async with connect(single.addresses, database, autocommit=True) as other:
         await other.execute("CREATE TABLE t (a)")
         connection = await connect(single.addresses, database)
@@ -95,7 +95,7 @@ async def test_a_closed_connection_stays_closed(single, database):
 
 
 @in_a_loop
-async def test_a_cancelled_read_ends_no_transaction_of_the_program(single, database):
+async def test_connection_works_after_cancelled_linearizable_reads(single, database):
     options = {"autocommit": True, "consistency": "linearizable"}
     async with connect(single.addresses, database, **options) as connection:
         for number in range(30):
@@ -105,7 +105,7 @@ async def test_a_cancelled_read_ends_no_transaction_of_the_program(single, datab
 
 
 @in_a_loop
-async def test_a_forgotten_connection_lets_others_write(single, database):
+async def test_garbage_collected_connection_releases_the_write_lock(single, database):
     async with connect(single.addresses, database, autocommit=True) as other:
         await other.execute("CREATE TABLE t (a)")
         forgotten = await connect(single.addresses, database)

@@ -51,19 +51,19 @@ def client(new_client, cluster):
     return new_client(cluster.addresses)
 
 
-def test_leader_and_members(cluster, client):
+def test_client_lists_the_members_and_the_leader(cluster, client):
     members = client.cluster()
     assert sorted(member.address for member in members) == sorted(cluster.addresses)
     assert {(member.role, member.role_name) for member in members} == {(Role.VOTER, "voter")}
     assert [member.address for member in members if member.is_leader] == [client.leader()]
 
 
-def test_any_member_is_enough(cluster, client, new_client):
+def test_leader_is_found_through_any_member(cluster, client, new_client):
     for address in cluster.addresses:
         assert new_client(address).leader() == client.leader()
 
 
-def test_a_standby_is_enough(victims, new_client):
+def test_leader_is_found_through_a_standby(victims, new_client):
     client = new_client(victims.addresses)
     standby = next(member for member in client.cluster() if not member.is_leader)
     client.assign(standby.id, Role.STANDBY)
@@ -72,7 +72,7 @@ def test_a_standby_is_enough(victims, new_client):
     assert new_client(["127.0.0.1:1", standby.address]).leader() == client.leader()
 
 
-def test_options_are_those_of_connect(cluster, new_client):
+def test_client_accepts_and_validates_the_options_of_connect(cluster, new_client):
     client = new_client(f"dqlite://{cluster.addresses[0]}/shop", keepalive=3.0)
     assert (client.options.database, client.options.keepalive) == ("shop", 3.0)
     with pytest.raises(InterfaceError):
@@ -81,7 +81,7 @@ def test_options_are_those_of_connect(cluster, new_client):
         new_client(cluster.addresses, tls_ca="/no/such/file")
 
 
-def test_transfer(client):
+def test_transfer_changes_the_leader(client):
     target = next(member for member in client.cluster() if not member.is_leader)
     for _ in range(2):
         client.transfer(target.id)
@@ -90,7 +90,7 @@ def test_transfer(client):
     assert client.leader() != target.address
 
 
-def test_transfer_to_a_member_that_does_not_vote(victims, new_client):
+def test_transfer_to_a_non_voter_is_refused(victims, new_client):
     with new_client(victims.addresses) as client:
         target = next(member for member in client.cluster() if not member.is_leader)
         client.assign(target.id, Role.STANDBY)
@@ -101,12 +101,12 @@ def test_transfer_to_a_member_that_does_not_vote(victims, new_client):
         assert client.leader() == target.address
 
 
-def test_transfer_by_the_only_voter(single, new_client):
+def test_transfer_fails_without_another_voter(single, new_client):
     with pytest.raises(OperationalError, match="no other voter"):
         new_client(single.addresses).transfer()
 
 
-def test_transfer_to_a_member_that_stands_still_for_a_moment(victims, new_client):
+def test_transfer_to_a_briefly_frozen_member_succeeds(victims, new_client):
     target = (victims.leader_index() + 1) % 3
     victims.pause(target)
     threading.Timer(1.0, victims.resume, [target]).start()  # a transfer may take 0.9 s
@@ -114,7 +114,7 @@ def test_transfer_to_a_member_that_stands_still_for_a_moment(victims, new_client
     assert victims.leader_index() == target
 
 
-def test_transfer_when_another_voter_wins_the_election(victims, new_client, monkeypatch):
+def test_transfer_is_retried_when_another_voter_wins_the_election(victims, new_client, monkeypatch):
     first = victims.leader_index()
     old, wanted, rival = (victims.members[(first + each) % 3] for each in range(3))
     transfer = membership.transfer
@@ -131,9 +131,7 @@ def test_transfer_when_another_voter_wins_the_election(victims, new_client, monk
 
 
 @pytest.mark.parametrize("is_named", [True, False])
-def test_transfer_by_a_leader_that_stands_still_until_a_long_statement_ends(
-    victims, new_client, is_named
-):
+def test_transfer_succeeds_while_the_leader_runs_an_endless_query(victims, new_client, is_named):
     client = new_client(victims.addresses)
     leader = victims.leader_index()
     target = victims.members[(leader + 1) % 3].id if is_named else 0
@@ -170,7 +168,7 @@ def test_an_id_or_address_of_another_member_is_refused(client):
             client.add(member_id, address)
 
 
-def test_unknown_members(client):
+def test_operations_on_an_unknown_member_fail(client):
     for call in (client.remove, client.transfer, lambda member: client.assign(member, Role.SPARE)):
         with pytest.raises(OperationalError):
             call(12345)
@@ -182,7 +180,7 @@ def test_an_unreachable_member_is_not_added(client):
     assert len(client.cluster()) == 3
 
 
-def test_only_a_member_that_waits_under_this_id_is_added(client, tmp_path):
+def test_add_refuses_a_wrong_id_or_a_member_of_another_cluster(client, tmp_path):
     with reserve_port() as one, reserve_port() as two:
         first, second = (f"127.0.0.1:{each.getsockname()[1]}" for each in (one, two))
         waiting = Node(first, tmp_path / "waiting", 9)
@@ -195,7 +193,7 @@ def test_only_a_member_that_waits_under_this_id_is_added(client, tmp_path):
     assert len(client.cluster()) == 3
 
 
-def test_inspect(cluster, client, database):
+def test_client_reports_database_sizes_and_log_progress(cluster, client, database):
     with closing(dqlite_dbapi.connect(cluster.addresses, database)) as connection:
         connection.execute("CREATE TABLE t (a)")
         connection.commit()
@@ -209,7 +207,7 @@ def test_inspect(cluster, client, database):
     assert client.inspect(cluster.addresses[1]).entries > 0
 
 
-def test_many_databases(cluster, client, database):
+def test_sizes_of_many_databases_are_listed(cluster, client, database):
     """Their sizes are asked for in parts, since a member does nothing else meanwhile."""
     names = {f"{database}_{number}" for number in range(120)}
     for name in names:
@@ -238,13 +236,13 @@ def test_running_statements_can_be_ended(cluster, client, database):
         assert running() == []
 
 
-def test_describe_and_weight(cluster, client):
+def test_describe_returns_the_weight_that_was_set(cluster, client):
     client.weight(cluster.addresses[1], 7)
     assert client.describe(cluster.addresses[1]).weight == 7
     client.weight(cluster.addresses[1], 0)
 
 
-def test_the_last_voter_stays(single, new_client):
+def test_last_voter_cannot_be_removed_or_demoted(single, new_client):
     client = new_client(single.addresses)
     member = client.cluster()[0]
     for refused in (lambda: client.remove(member.id), lambda: client.assign(member.id, Role.SPARE)):
@@ -266,7 +264,7 @@ def test_dump_opens_in_sqlite(cluster, client, database, tmp_path):
     copy.close()
 
 
-def test_dump_of_an_unknown_database(client, database):
+def test_dump_of_an_unknown_database_fails(client, database):
     with pytest.raises(OperationalError) as caught:
         client.dump(database)
     assert caught.value.code == 1002
@@ -304,14 +302,14 @@ def test_an_unreachable_member_is_not_promoted_and_blocks_no_other_change(victim
     assert time.monotonic() - started < 25  # libdqlite would wait for it for 50 s
 
 
-def test_without_a_leader(new_client):
+def test_no_leader_error_names_the_unreachable_address(new_client):
     client = new_client("127.0.0.1:1", timeout=0.3)
     with pytest.raises(NoLeader) as caught:
         client.leader()
     assert "127.0.0.1:1" in str(caught.value)
 
 
-def test_a_closed_client_refuses(client):
+def test_closed_client_refuses_calls(client):
     client.close()
     assert client.closed
     for call in (client.leader, client.health, client.watch):
@@ -330,7 +328,7 @@ def test_a_fresh_member_knows_no_leader(tmp_path, new_client):
 # -- health
 
 
-def test_a_healthy_cluster(cluster, client, database):
+def test_health_reports_all_details_of_a_healthy_cluster(cluster, client, database):
     wait_until(lambda: not client.health(5.0).warnings)  # an earlier test may have hurt a member
     health = client.health(5.0, database=database)
     assert health.is_healthy
@@ -363,7 +361,7 @@ def test_two_voters_are_warned_about(victims, new_client):
     assert (health.voters, health.quorum) == (2, 2)
 
 
-def test_a_certificate_that_expires_soon(new_client, certificates):
+def test_health_warns_of_an_expiring_certificate(new_client, certificates):
     with LocalCluster(1, tls=certificates.member("ending")) as cluster:
         health = new_client(cluster.addresses, **certificates.options()).health(5.0)
     assert health.is_healthy
@@ -372,7 +370,7 @@ def test_a_certificate_that_expires_soon(new_client, certificates):
 
 
 @pytest.mark.release
-def test_a_frozen_and_a_dead_member_cost_about_a_second(victims, new_client):
+def test_health_reports_frozen_and_dead_members_without_hanging(victims, new_client):
     client = new_client(victims.addresses)
     leader = victims.leader_index()
     frozen, dead = (index for index in range(3) if index != leader)
@@ -392,7 +390,7 @@ def test_a_frozen_and_a_dead_member_cost_about_a_second(victims, new_client):
     victims.resume(frozen)
 
 
-def test_nobody_answers(new_client):
+def test_health_reports_no_quorum_when_no_member_answers(new_client):
     health = new_client(["127.0.0.1:1", "127.0.0.1:2"]).health()
     assert health.leader is None
     assert not health.has_quorum
@@ -400,7 +398,7 @@ def test_nobody_answers(new_client):
     assert all(member.error for member in health.members)
 
 
-def test_a_member_that_waits_for_its_cluster_needs_no_other_advice(new_client, tmp_path):
+def test_health_warns_only_that_a_new_member_is_waiting_to_join(new_client, tmp_path):
     with reserve_port() as port:
         address = f"127.0.0.1:{port.getsockname()[1]}"
         with Node(address, tmp_path / "waiting", cluster=[address, "127.0.0.1:1"]):
@@ -431,7 +429,7 @@ def _peer(leads_with, members):
     return FakeServer(script)
 
 
-def test_a_leader_that_cannot_confirm_a_read(new_client):
+def test_cluster_is_unhealthy_if_the_leader_cannot_confirm_a_read(new_client):
     """As after a disk was full: the member leads, but no write is confirmed."""
     with _peer(lambda own: own, lambda own: [own]) as peer:
         client = new_client(peer.address)
@@ -444,7 +442,7 @@ def test_a_leader_that_cannot_confirm_a_read(new_client):
 
 
 @pytest.mark.parametrize("answers", [[""], ["", "", "leader"]], ids=["never", "soon"])
-def test_a_voter_that_follows_the_leader(new_client, answers):
+def test_voter_is_available_only_if_it_follows_the_leader(new_client, answers):
     """It may hear of a new leader a moment later than the client."""
     said = iter(answers)
     with (
@@ -471,7 +469,7 @@ def _until(changes, kind):
     return pytest.fail(f"no {kind} was seen")
 
 
-def test_watching_a_cluster_change(victims, new_client):
+def test_watch_reports_leader_role_reachability_and_membership_changes(victims, new_client):
     client = new_client(victims.addresses)
     changes = client.watch(0.05, timeout=5.0)
     first = next(changes)

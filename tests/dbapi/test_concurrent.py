@@ -76,7 +76,7 @@ def test_after_a_conflict_readers_of_that_row_need_no_lock(connect, other):
 
 
 @pytest.mark.parametrize("begin", ["deferred", "concurrent"])
-def test_the_syntax_of_other_engines_is_an_error_that_names_the_option(connect, begin):
+def test_begin_concurrent_in_sql_fails_with_a_hint_at_the_option(connect, begin):
     with pytest.raises(dqlite_dbapi.OperationalError, match="syntax error") as caught:
         connect(begin=begin).execute("BEGIN CONCURRENT")
     assert "begin=concurrent" in caught.value.hint
@@ -93,14 +93,14 @@ def test_the_syntax_of_other_engines_is_an_error_that_names_the_option(connect, 
         ("CREATE TABLE u (id)", "cannot be parked, since it has run DDL"),
     ],
 )
-def test_what_keeps_the_lock_in_spite_of_the_option(connect, other, first, hint):
+def test_explicit_begin_mode_or_ddl_keeps_the_write_lock(connect, other, first, hint):
     db = connect(begin="concurrent")
     db.execute(first)
     db.execute(INSERT)
     assert hint in write_lock_error(other).hint
 
 
-def test_the_option_is_not_recommended_to_who_has_it(connect, other):
+def test_busy_hint_does_not_suggest_concurrent_mode_if_already_set(connect, other):
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(dqlite_dbapi.Busy) as caught:
         connect(begin="concurrent", busy_timeout=0.01).execute(ADD)
@@ -197,7 +197,9 @@ def test_a_pool_takes_the_option_and_gets_a_clean_connection_back(single, databa
     [({"begin": "concurrent"}, {}), ({}, {"begin": "concurrent"})],
     ids=["option", "argument"],
 )
-def test_the_first_run_transaction_lets_others_in(driver, driver_open, other, option, argument):
+def test_first_concurrent_run_transaction_lets_others_write(
+    driver, driver_open, other, option, argument
+):
     def work(db):
         db.execute(INSERT)
         other.execute(ADD)
@@ -208,7 +210,9 @@ def test_the_first_run_transaction_lets_others_in(driver, driver_open, other, op
 
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("retries", [0, None])
-def test_only_a_begin_that_would_be_retried_says_so(driver, driver_open, exactly_once, retries):
+def test_begin_is_marked_as_retried_only_if_retries_are_enabled(
+    driver, driver_open, exactly_once, retries
+):
     db, sent = driver_open(begin="concurrent"), []
     db.set_trace_callback(sent.append)
     driver.run(db, lambda _: None, exactly_once=exactly_once, retries=retries)
@@ -217,7 +221,7 @@ def test_only_a_begin_that_would_be_retried_says_so(driver, driver_open, exactly
     assert (marks[0], marks[-1]) == (retries is None, False)
 
 
-def test_the_argument_wins_over_the_option(driver, driver_open, other):
+def test_begin_argument_overrides_the_connection_option(driver, driver_open, other):
     driver.run(
         driver_open(begin="concurrent"), lambda _: write_lock_error(other), begin="immediate"
     )
@@ -226,7 +230,9 @@ def test_the_argument_wins_over_the_option(driver, driver_open, other):
 @pytest.mark.parametrize(
     ("options", "conflicts"), [({}, 2), ({"retries": 1}, 1), ({"exactly_once": False}, 2)]
 )
-def test_a_late_attempt_keeps_the_lock(driver, driver_open, other, options, conflicts):
+def test_retry_holds_the_write_lock_after_repeated_conflicts(
+    driver, driver_open, other, options, conflicts
+):
     errors = []
 
     def work(db):
@@ -253,7 +259,9 @@ def test_a_lost_commit_is_applied_once(driver, driver_open, proxy, other, mishap
     assert (proxy.mishaps, numbers(other)) == ([], [0, 7])
 
 
-def test_a_parked_transaction_cannot_commit_once_it_was_found_unapplied(driver, driver_open, other):
+def test_idle_transaction_cannot_commit_after_was_applied_returned_false(
+    driver, driver_open, other
+):
     db = driver_open(begin="concurrent")
     token = driver.begin(db)
     db.execute(INSERT)
@@ -263,7 +271,7 @@ def test_a_parked_transaction_cannot_commit_once_it_was_found_unapplied(driver, 
     assert numbers(other) == [0]
 
 
-def test_status_and_metrics_count(connect, other, single):
+def test_status_and_metrics_count_replays_and_conflicts(connect, other, single):
     parked, failed = connect(begin="concurrent"), connect(begin="concurrent")
     with Client(single.addresses) as client:
         before = client.health(30).concurrency
@@ -290,7 +298,7 @@ def test_status_and_metrics_count(connect, other, single):
 
 
 @pytest.mark.slow
-def test_on_a_leader_without_it_transactions_are_ordinary(own_log):
+def test_plain_leader_runs_ordinary_transactions_and_the_driver_warns_once(own_log):
     with LocalCluster(1, launcher=plain()) as cluster:
         db = dqlite_dbapi.connect(cluster.addresses, begin="concurrent")
         with closing(db):
@@ -345,7 +353,7 @@ def fail_for_the_lock(db, other, sql):
 
 
 @pytest.mark.parametrize("rolls_back", [False, True])
-def test_a_commit_without_the_lock_is_not_stored_later(connect, other, rolls_back):
+def test_commit_that_timed_out_on_the_write_lock_is_never_applied(connect, other, rolls_back):
     db = connect(begin="concurrent", busy_timeout=0.05)
     fail_for_the_lock(db, other, "COMMIT")
     for again in (db.commit, lambda: db.execute("COMMIT")):
@@ -359,7 +367,7 @@ def test_a_commit_without_the_lock_is_not_stored_later(connect, other, rolls_bac
 
 
 @pytest.mark.parametrize("sql", ["RELEASE s", "ROLLBACK TO s"])
-def test_a_savepoint_without_the_lock_fails_its_transaction(connect, other, sql):
+def test_savepoint_that_times_out_on_the_write_lock_fails_the_transaction(connect, other, sql):
     db = connect(begin="concurrent", busy_timeout=0.05)
     with db.lock("job"):
         fail_for_the_lock(db, other, sql)
@@ -409,7 +417,7 @@ def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):
 
 
 @pytest.mark.parametrize("begin", ["concurrent", "deferred"])
-def test_a_wait_for_the_turn_has_a_hint(connect, other, begin):
+def test_busy_error_from_key_ordering_suggests_ordered_keys_false(connect, other, begin):
     db = connect(begin="concurrent")
     db.execute(INSERT)
     db.execute("SELECT count(*) FROM t WHERE n < 0").fetchall()

@@ -72,7 +72,7 @@ def run(db: Connection, statements: list[str], user: int, pauses: random.Random)
         for n in range(SHAPES)
     ],
 )
-def test_each_writer_fails_at_most_once(single, database, seed):
+def test_each_writer_of_random_transactions_conflicts_at_most_once(single, database, seed):
     url = f"dqlite://{single.addresses[0]}/{database}?begin=concurrent&busy_timeout=60"
     chance = random.Random(seed)
     shape = chance.choices(STATEMENTS, k=chance.randint(2, 8))

@@ -64,7 +64,7 @@ def test_connecting_does_not_wait_for_a_writer(connect, connection, table):
     assert ids(other) == [1, 2, 3]
 
 
-def test_rollback(connection, table):
+def test_rollback_discards_changes(connection, table):
     connection.execute("DELETE FROM t")
     connection.rollback()
     assert ids(connection) == [1, 2, 3]
@@ -95,7 +95,7 @@ def test_commit_and_rollback_without_a_transaction_do_nothing(connection):
     assert not connection.in_transaction
 
 
-def test_a_user_s_own_begin_is_the_transaction(connection, table):
+def test_explicit_begin_and_rollback_control_the_transaction(connection, table):
     connection.execute("BEGIN IMMEDIATE")
     connection.execute("DELETE FROM t")
     connection.execute("ROLLBACK")
@@ -104,7 +104,7 @@ def test_a_user_s_own_begin_is_the_transaction(connection, table):
 
 
 @pytest.mark.parametrize("mode", ["deferred", "immediate", "exclusive"])
-def test_begin_modes(connect, mode):
+def test_each_begin_mode_opens_a_transaction(connect, mode):
     connection = connect(begin=mode)
     connection.execute("CREATE TABLE u (a)")
     assert connection.in_transaction
@@ -119,7 +119,7 @@ def test_an_immediate_transaction_begins_with_its_first_read(connect, connection
         connect(busy_timeout=0).execute("DELETE FROM t")
 
 
-def test_what_a_connection_shows(single, database):
+def test_repr_shows_address_database_and_closed_state(single, database):
     connection = dqlite_dbapi.connect(single.addresses, database)
     shown = repr(connection)
     assert single.addresses[0] in shown
@@ -128,7 +128,7 @@ def test_what_a_connection_shows(single, database):
     assert repr(connection) != shown
 
 
-def test_nobody_listens_at_the_address(driver_connect):
+def test_connect_to_a_closed_port_fails_before_the_timeout(driver_connect):
     with reserve_port() as port:
         begun = time.monotonic()
         with pytest.raises(OperationalError):
@@ -137,7 +137,7 @@ def test_nobody_listens_at_the_address(driver_connect):
 
 
 @pytest.mark.linux
-def test_systems_without_what_only_linux_has(single, database):
+def test_driver_works_without_linux_only_features(single, database):
     """Such as Windows; asyncio there: test_loops.py."""
     done = subprocess.run(
         [sys.executable, "-c", ELSEWHERE, single.addresses[0], database],
@@ -148,7 +148,7 @@ def test_systems_without_what_only_linux_has(single, database):
     assert done.stdout == "[(42,)]\n", done.stderr
 
 
-def test_autocommit(connect, connection, table):
+def test_autocommit_makes_a_write_visible_at_once(connect, connection, table):
     automatic = connect(autocommit=True)
     automatic.execute("INSERT INTO t VALUES (4, 'four')")
     assert not automatic.in_transaction
@@ -176,7 +176,7 @@ def test_context_manager_commits_or_rolls_back(connect, connection, table):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_savepoints(connect, table, autocommit):
+def test_releasing_the_outer_savepoint_commits_only_in_autocommit(connect, table, autocommit):
     connection = connect(autocommit=autocommit)
     connection.execute("SAVEPOINT a")
     connection.execute("DELETE FROM t WHERE id = 1")
@@ -197,7 +197,7 @@ def test_savepoints(connect, table, autocommit):
         "INSERT INTO guarded VALUES (1)",
     ],
 )
-def test_statements_that_end_the_transaction_are_noticed(connection, table, sql):
+def test_rollback_by_a_conflict_clause_or_trigger_is_noticed(connection, table, sql):
     connection.execute("CREATE TABLE strict_t (a NOT NULL ON CONFLICT ROLLBACK)")
     connection.execute("CREATE TABLE guarded (a)")
     connection.execute(
@@ -255,7 +255,7 @@ def test_the_wait_for_another_writer_can_be_shortened_later(connect, connection,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", ["timeout", "transaction_timeout"])
-def test_no_time_limit_is_exceeded_for_another_writer(connect, connection, table, limit):
+def test_timeouts_cut_the_wait_for_the_write_lock_short(connect, connection, table, limit):
     other = connect(**{"busy_timeout": 60, "timeout": 90, limit: 1})
     other.execute("SELECT 1")
     connection.execute("DELETE FROM t")
@@ -265,7 +265,7 @@ def test_no_time_limit_is_exceeded_for_another_writer(connect, connection, table
     assert time.monotonic() - begun < 30  # it has not waited for busy_timeout
 
 
-def test_a_script_waits_for_another_writer_after_a_transaction_s_time(connect, connection, table):
+def test_expired_transaction_deadline_does_not_affect_a_later_script(connect, connection, table):
     other = connect(autocommit=True, transaction_timeout=60)
     other.execute("SELECT 1")
     connection.execute("DELETE FROM t")
@@ -278,7 +278,7 @@ def test_a_script_waits_for_another_writer_after_a_transaction_s_time(connect, c
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # of the socket
-def test_a_forgotten_connection_is_freed(single, database):
+def test_unreferenced_connection_is_freed_at_once(single, database):
     connection = dqlite_dbapi.connect(single.addresses, database)
     connection.cursor()
     freed = weakref.ref(connection)
@@ -300,7 +300,7 @@ def test_a_stale_snapshot_cannot_write(connect, connection, table):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_returning(connect, table, autocommit):
+def test_insert_returning_gives_its_rows_and_stores_them(connect, table, autocommit):
     connection = connect(autocommit=autocommit)
     sql = "INSERT INTO t (value) VALUES ('x'), ('y') RETURNING id, value"
     cursor = connection.execute(sql)
@@ -313,7 +313,7 @@ def test_returning(connect, table, autocommit):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_returning_that_fails(connect, table, autocommit):
+def test_failed_insert_returning_stores_nothing(connect, table, autocommit):
     connection = connect(autocommit=autocommit)
     with pytest.raises((IntegrityError, NotSupportedError)):
         connection.execute("INSERT INTO t VALUES (9, 'x'), (1, 'y') RETURNING id")
@@ -322,19 +322,19 @@ def test_returning_that_fails(connect, table, autocommit):
 
 
 @pytest.mark.parametrize(("option", "expected"), [(None, 1), (True, 1), (False, 0)])
-def test_foreign_keys(connect, option, expected):
+def test_foreign_keys_are_on_unless_disabled(connect, option, expected):
     connection = connect(foreign_keys=option)
     assert connection.execute("PRAGMA foreign_keys").fetchone() == (expected,)
 
 
-def test_busy_timeout_is_the_connection_s(connect):
+def test_busy_timeout_pragma_reads_and_sets_the_option(connect):
     connection = connect(busy_timeout=1.5)
     assert connection.execute("PRAGMA busy_timeout").fetchone() == (1500,)
     assert connection.execute("PRAGMA busy_timeout = 250").fetchone() == (250,)
     assert connection.execute("PRAGMA busy_timeout").fetchone() == (250,)
 
 
-def test_a_refused_statement_is_an_error_of_its_own(connection, table):
+def test_attach_of_a_file_is_refused_and_the_connection_stays_usable(connection, table):
     with pytest.raises(NotSupportedError):
         connection.execute("ATTACH 'x' AS y")
     connection.execute("DELETE FROM t WHERE id = 1")
@@ -342,7 +342,7 @@ def test_a_refused_statement_is_an_error_of_its_own(connection, table):
     assert ids(connection) == [2, 3]
 
 
-def test_functions_of_the_members_are_accepted(connection):
+def test_create_function_accepts_only_functions_that_members_have(connection):
     connection.create_function("regexp", 2, None)
     connection.create_function("MAX", -1, max, deterministic=True)
     connection.create_function("floor", 1, math.floor)  # as SQLAlchemy does
@@ -367,19 +367,19 @@ def test_functions_of_the_members_are_accepted(connection):
     ],
     ids=["text first", "beginning only", "any case"],
 )
-def test_the_members_regexp_stands_only_for_what_finds_the_same(connection, find):
+def test_regexp_function_is_accepted_only_if_it_behaves_like_re_search(connection, find):
     connection.create_function("REGEXP", 2, lambda pattern, text: bool(re.search(pattern, text)))
     with pytest.raises(NotSupportedError, match="--functions regexp/2="):
         connection.create_function("regexp", 2, find)
 
 
-def test_a_large_temporary_table(connection):
+def test_temporary_table_holds_large_data(connection):
     connection.execute("CREATE TEMP TABLE big (data)")
     connection.executemany("INSERT INTO big VALUES (zeroblob(?))", [(1_000_000,)] * 25)
     assert connection.execute("SELECT count(*) FROM big").fetchone() == (25,)
 
 
-def test_closed_connections_refuse(connection):
+def test_closed_connection_refuses_calls(connection):
     cursor = connection.execute("SELECT 1")
     connection.close()
     connection.close()
@@ -404,13 +404,13 @@ def test_closing_rolls_back(connect, connection, table):
     assert ids(connection) == [1, 2, 3, 4]
 
 
-def test_operational_errors_carry_what_happened(connection):
+def test_operational_error_has_the_sqlite_code_and_name(connection):
     with pytest.raises(OperationalError) as caught:
         connection.execute("SELECT * FROM nothing")
     assert (caught.value.code, caught.value.name) == (1, "SQLITE_ERROR")
 
 
-def test_a_name_that_another_begins_with_never_opens_that(connect, single, database):
+def test_prefix_of_a_database_name_opens_a_separate_database(connect, single, database):
     connection = connect()
     connection.execute("CREATE TABLE t (a)")
     with dqlite_dbapi.connect(single.addresses, database[:-1]) as shorter:
@@ -419,7 +419,7 @@ def test_a_name_that_another_begins_with_never_opens_that(connect, single, datab
 
 
 @pytest.mark.parametrize("duplicate", [copy.copy, pickle.dumps])
-def test_connections_and_pools_are_not_copied(single, database, duplicate):
+def test_connections_and_pools_cannot_be_copied_or_pickled(single, database, duplicate):
     """Both would use one socket. `multiprocessing` pickles the arguments of a process."""
     pool = dqlite_dbapi.ConnectionPool(single.addresses, database, open=False)
     with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:

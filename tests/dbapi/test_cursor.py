@@ -26,7 +26,7 @@ pytestmark = pytest.mark.windows
     [None, 0, -1, 2**63 - 1, -(2**63), 1.5, -0.0, math.inf, -math.inf, "", "hé 漢字 🎉", "x" * 5000,
      b"", b"\0\xff", bytes(range(256)) * 100],
 )  # fmt: skip
-def test_storage_classes(connection, value):
+def test_each_storage_class_round_trips(connection, value):
     row = connection.execute("SELECT ?, typeof(?1)", (value,)).fetchone()
     assert row[0] == value
     assert type(row[0]) is type(value)
@@ -37,7 +37,7 @@ def test_storage_classes(connection, value):
 @pytest.mark.parametrize(
     ("value", "stored"), [(True, 1), (bytearray(b"a"), b"a"), (math.nan, None)]
 )
-def test_values_that_change(connection, value, stored):
+def test_bool_bytearray_and_nan_become_int_bytes_and_null(connection, value, stored):
     assert connection.execute("SELECT ?", (value,)).fetchone() == (stored,)
 
 
@@ -52,13 +52,13 @@ VALUES = (
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(st.lists(VALUES, min_size=1, max_size=40))
-def test_round_trips(connection, values):
+def test_random_values_round_trip(connection, values):
     sql = f"SELECT {', '.join('?' * len(values))}"
     assert connection.execute(sql, values).fetchone() == tuple(values)
 
 
 @pytest.mark.parametrize("size", [1 << 20, 1 << 24])
-def test_large_blobs(connection, size):
+def test_large_blobs_round_trip(connection, size):
     connection.execute("CREATE TABLE big (data BLOB)")
     data = bytes(range(256)) * (size // 256)
     connection.execute("INSERT INTO big VALUES (?)", (data,))
@@ -90,7 +90,7 @@ def test_every_way_to_fetch_gives_all_rows(connection, count, way):
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n"
 
 
-def test_a_result_without_end_that_is_left_costs_no_temporary_table(connection):
+def test_abandoning_an_endless_result_keeps_temporary_tables(connection):
     connection.execute("CREATE TEMP TABLE own (a)")
     connection.commit()
     assert connection.execute(ENDLESS).fetchone() == (1,)
@@ -102,7 +102,7 @@ def test_a_result_without_end_that_is_left_costs_no_temporary_table(connection):
     assert connection.execute("SELECT * FROM own").fetchall() == []
 
 
-def test_a_result_without_end_that_is_left_delays_no_transaction(connection, table):
+def test_abandoned_endless_result_does_not_block_the_transaction(connection, table):
     connection.execute("DELETE FROM t WHERE id = 1")
     assert connection.execute(ENDLESS).fetchone() == (1,)
     connection.execute("DELETE FROM t WHERE id = 2")
@@ -112,7 +112,7 @@ def test_a_result_without_end_that_is_left_delays_no_transaction(connection, tab
 
 @pytest.mark.release
 @pytest.mark.linux
-def test_a_slow_result_that_is_left_hardly_delays_the_next_statement(connection, single):
+def test_abandoned_slow_result_hardly_delays_the_next_statement(connection, single):
     # Each row takes the member a while, and is a part of the result by itself.
     slow = (
         "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)"
@@ -132,7 +132,7 @@ def test_fetchmany_with_a_negative_size_gives_all_rows(connection, table):
     assert cursor.fetchmany(-1) == [(1,), (2,), (3,)]
 
 
-def test_scroll(connection):
+def test_scroll_moves_within_the_result_and_refuses_invalid_moves(connection):
     cursor = connection.cursor()
     cursor.execute(
         "WITH RECURSIVE c(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM c WHERE n < 99999)"
@@ -153,7 +153,7 @@ def test_scroll(connection):
         cursor.scroll(-1)
 
 
-def test_two_half_read_results_on_one_connection(connection):
+def test_second_query_does_not_disturb_a_half_read_result(connection):
     first = connection.execute(SERIES.format(5000))
     head = first.fetchmany(10)
     second = connection.execute(SERIES.format(3000))
@@ -162,7 +162,7 @@ def test_two_half_read_results_on_one_connection(connection):
 
 
 @pytest.mark.parametrize("count", [5000, 1_000_000])
-def test_a_rollback_cuts_no_result_short_in_silence(connection, table, count):
+def test_rollback_never_truncates_a_result_silently(connection, table, count):
     connection.execute("INSERT INTO t VALUES (9, 'nine')")
     cursor = connection.execute(SERIES.format(count))
     cursor.fetchone()
@@ -176,7 +176,7 @@ def test_a_rollback_cuts_no_result_short_in_silence(connection, table, count):
 
 @pytest.mark.parametrize("count", [1000, 200_000])
 @pytest.mark.parametrize("inside", [False, True], ids=["idle", "in a transaction"])
-def test_a_half_read_result_can_be_given_up(connection, table, count, inside):
+def test_closing_a_half_read_cursor_keeps_the_transaction_state(connection, table, count, inside):
     if inside:
         connection.execute("INSERT INTO t VALUES (9, 'nine')")
     cursor = connection.execute(SERIES.format(count))
@@ -186,12 +186,12 @@ def test_a_half_read_result_can_be_given_up(connection, table, count, inside):
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (4 if inside else 3,)
 
 
-def test_an_abandoned_cursor_is_in_nobody_s_way(connection):
+def test_abandoned_cursor_does_not_block_the_next_statement(connection):
     connection.execute(SERIES.format(50_000)).fetchone()
     assert connection.execute("SELECT 1").fetchall() == [(1,)]
 
 
-def test_an_abandoned_result_has_no_end(connection, table):
+def test_transaction_commits_after_several_abandoned_huge_results(connection, table):
     """Nobody could read its rest, and the transaction goes on."""
     connection.execute("DELETE FROM t WHERE id = 1")
     for _ in range(3):
@@ -200,7 +200,7 @@ def test_an_abandoned_result_has_no_end(connection, table):
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
 
 
-def test_description(connection, table):
+def test_description_names_columns_or_is_none(connection, table):
     cursor = connection.execute("SELECT id, value AS v, 1 + 1 FROM t")
     assert [column[0] for column in cursor.description] == ["id", "v", "1 + 1"]
     assert all(len(column) == 7 for column in cursor.description)
@@ -225,7 +225,7 @@ def test_description(connection, table):
         ("PRAGMA user_version = 4", -1, None),
     ],
 )
-def test_rowcount_and_lastrowid(connection, table, sql, rowcount, lastrowid):
+def test_statements_set_rowcount_and_lastrowid(connection, table, sql, rowcount, lastrowid):
     cursor = connection.cursor().execute(sql)
     assert (cursor.rowcount, cursor.lastrowid) == (rowcount, lastrowid)
 
@@ -236,7 +236,7 @@ def test_lastrowid_survives_other_statements(connection, table):
     assert cursor.lastrowid == 7
 
 
-def test_executemany(connection, table):
+def test_executemany_applies_all_rows_and_sums_rowcount(connection, table):
     cursor = connection.cursor()
     cursor.executemany("INSERT INTO t VALUES (:id, :v)", ({"id": n, "v": n} for n in range(10, 60)))
     assert cursor.rowcount == 50
@@ -256,7 +256,7 @@ def test_executemany_keeps_the_rows_before_the_failing_one(connection, table):
 
 
 @pytest.mark.parametrize("sql", [None, 42, b"SELECT 1"])
-def test_sql_that_is_no_text_is_a_clear_error(connection, sql):
+def test_sql_that_is_not_a_str_raises_type_error(connection, sql):
     with pytest.raises(TypeError, match=f"must be a str, not {type(sql).__name__}"):
         connection.execute(sql)
     with pytest.raises(TypeError):
@@ -264,7 +264,7 @@ def test_sql_that_is_no_text_is_a_clear_error(connection, sql):
 
 
 @pytest.mark.parametrize("sql", ["SELECT ?", "CREATE TABLE x (a)"])
-def test_executemany_is_for_dml(connection, table, sql):
+def test_executemany_refuses_select_and_ddl(connection, table, sql):
     with pytest.raises(ProgrammingError):
         connection.executemany(sql, [(1,)])
 
@@ -273,7 +273,7 @@ def test_executemany_is_for_dml(connection, table, sql):
     ("sql", "params"),
     [("SELECT ?1 + ?2", (1, 2)), ("SELECT :a + :b", {"a": 1, "b": 2}), ("SELECT ? + $b", (1, 2))],
 )
-def test_parameter_styles(connection, sql, params):
+def test_numbered_named_and_mixed_placeholders_are_bound(connection, sql, params):
     assert connection.execute(sql, params).fetchone() == (3,)
     # Polars gives them so: execute(query, **options).
     assert connection.cursor().execute(sql, parameters=params).fetchone() == (3,)
@@ -316,7 +316,7 @@ def test_errors_leave_the_connection_usable(connection, table, sql, params, kind
         ("INSERT INTO d VALUES (5)", "SQLITE_CONSTRAINT_FOREIGNKEY"),
     ],
 )
-def test_constraints(connection, sql, name):
+def test_constraint_violations_have_their_extended_error_names(connection, sql, name):
     connection.execute("CREATE TABLE c (a UNIQUE NOT NULL, b CHECK (b > 0))")
     connection.execute("CREATE TABLE d (a REFERENCES c (a))")
     connection.execute("INSERT INTO c VALUES (1, 1)")
@@ -341,13 +341,13 @@ def test_names_of_columns_that_are_too_long_are_an_error(connection):
     assert connection.execute(f"SELECT '{long}' AS x").fetchone() == (long,)
 
 
-def test_many_parameters(connection):
+def test_more_than_255_parameters_are_bound(connection):
     sql = f"SELECT {' + '.join('?' * 300)}"
     assert connection.execute(sql, [1] * 300).fetchone() == (300,)
     assert connection.execute(f"SELECT {'+'.join('?' * 255)}", [1] * 255).fetchone() == (255,)
 
 
-def test_wide_rows_do_not_hurt_the_member(connection):
+def test_many_wide_rows_are_returned_intact(connection):
     columns = ", ".join(f"{n} AS c{n}" for n in range(100))
     rows = connection.execute(f"SELECT {columns} FROM ({SERIES.format(300)})").fetchall()
     assert rows == [tuple(range(100))] * 300
@@ -362,7 +362,7 @@ def test_a_null_in_a_date_column_is_none(connection):
     ]
 
 
-def test_closed_cursors_refuse(connection, table):
+def test_closed_cursor_refuses_calls(connection, table):
     cursor = connection.execute("SELECT 1")
     cursor.close()
     cursor.close()

@@ -21,7 +21,7 @@ def typed(connect):
     return connection
 
 
-def test_any_declared_type_has_a_converter(typed):
+def test_converters_apply_to_any_declared_type(typed):
     cursor = typed.execute("SELECT facts, price AS cost, x FROM t WHERE x = ?", ("x",))
     assert [column[0] for column in cursor.description] == ["facts", "cost", "x"]
     assert cursor.fetchall() == [({"a": 1}, Decimal("2.5"), "x")]
@@ -29,12 +29,12 @@ def test_any_declared_type_has_a_converter(typed):
     assert typed.execute("SELECT day FROM t").fetchone()[0].year == 2026
 
 
-def test_returned_rows_are_converted(typed):
+def test_rows_of_a_returning_clause_are_converted(typed):
     sql = "INSERT INTO t (facts, price) VALUES ('[]', 1) RETURNING facts"
     assert typed.execute(sql).fetchall() == [([],)]
 
 
-def test_a_change_of_the_schema_counts_at_once(typed, connect):
+def test_conversion_follows_a_schema_change_by_another_connection(typed, connect):
     typed.execute("CREATE TABLE u (a)")
     typed.execute("INSERT INTO u VALUES ('[1]')")
     assert typed.execute("SELECT a FROM u").fetchone() == ("[1]",)
@@ -43,19 +43,19 @@ def test_a_change_of_the_schema_counts_at_once(typed, connect):
     assert typed.execute("SELECT a FROM u").fetchone() == ([1],)
 
 
-def test_the_trace_shows_the_text_of_the_program(typed):
+def test_trace_shows_the_original_sql(typed):
     seen = []
     typed.set_trace_callback(seen.append)
     typed.execute("SELECT facts FROM t")
     assert seen == ["SELECT facts FROM t"]
 
 
-def test_reads_of_copies_are_converted(typed):
+def test_replica_reads_are_converted(typed):
     found = typed.execute("SELECT facts FROM t", consistency="session").fetchall()
     assert found == [({"a": 1},)]
 
 
-def test_many_typed_columns(typed):
+def test_table_with_many_typed_columns_is_readable(typed):
     """The types are sent with the names, which leave enough space for rows."""
     columns = ", ".join(f"c{number} VARYING_CHARACTER" for number in range(900))
     typed.execute(f"CREATE TABLE wide ({columns})")

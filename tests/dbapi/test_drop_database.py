@@ -47,7 +47,9 @@ def create(connection, value):
     connection.commit()
 
 
-def test_it_is_gone_from_all_members(cluster, client, tenant, database):
+def test_dropped_database_disappears_from_all_members_and_can_be_recreated(
+    cluster, client, tenant, database
+):
     assert client.drop_database(database) is True
     assert database not in client.databases()
     wait_until(lambda: all(database not in client.databases(each) for each in cluster.addresses))
@@ -61,7 +63,7 @@ def test_it_is_gone_from_all_members(cluster, client, tenant, database):
 
 
 @pytest.mark.parametrize("was_written", [True, False], ids=["removed", "never written"])
-def test_no_backup_is_replaced_by_a_name_that_is_only_open(
+def test_backup_of_an_open_but_missing_database_fails_and_keeps_the_old_file(
     cluster, client, database, tmp_path, was_written
 ):
     backup = tmp_path / "backup.db"
@@ -105,14 +107,14 @@ def test_a_database_that_is_not_yet_written_has_empty_copies(cluster, client, da
 
 
 @pytest.mark.parametrize("mark", ["user_version", "application_id"])
-def test_a_database_without_tables_has_a_backup(cluster, database, mark):
+def test_snapshot_of_a_database_without_tables_keeps_header_pragmas(cluster, database, mark):
     with closing(connect(cluster.addresses, database, autocommit=True)) as application:
         application.execute(f"PRAGMA {mark} = 7")
         with snapshot(application) as copy:
             assert copy.execute(f"PRAGMA {mark}").fetchall() == [(7,)]
 
 
-def test_a_missing_database(client, database):
+def test_dropping_a_missing_database_fails_without_missing_ok(client, database):
     with pytest.raises(OperationalError, match=f"no database '{database}'") as caught:
         client.drop_database(database)
     assert caught.value.code == 1002
@@ -120,7 +122,7 @@ def test_a_missing_database(client, database):
     assert database not in client.databases()
 
 
-def test_names_that_are_refused(client):
+def test_empty_and_internal_database_names_are_refused(client):
     with pytest.raises(InterfaceError):
         client.drop_database("")
     with pytest.raises(NotSupportedError, match="members need it"):
@@ -140,7 +142,7 @@ def test_drop_database_in_sql_names_the_remedy(tenant, database):
     assert "Client.drop_database()" in caught.value.hint
 
 
-def test_an_open_transaction_is_lost(client, tenant, database):
+def test_drop_aborts_an_open_transaction(client, tenant, database):
     tenant.execute("BEGIN")
     tenant.execute("SELECT * FROM t").fetchall()
     client.drop_database(database)
@@ -148,7 +150,7 @@ def test_an_open_transaction_is_lost(client, tenant, database):
         tenant.execute("INSERT INTO t VALUES (1)")
 
 
-def test_a_writer_is_waited_for_or_disconnected(cluster, client, new_client, tenant, database):  # noqa: F811
+def test_drop_waits_for_a_writer_unless_forced(cluster, client, new_client, tenant, database):  # noqa: F811
     tenant.execute("INSERT INTO t VALUES (1)")
     with pytest.raises(Busy, match="was not removed") as caught:
         new_client(cluster.addresses, timeout=4).drop_database(database)
@@ -160,7 +162,7 @@ def test_a_writer_is_waited_for_or_disconnected(cluster, client, new_client, ten
     assert database not in client.databases()
 
 
-def test_a_connection_that_may_not_create_its_database(cluster, client, tenant, database):
+def test_create_false_does_not_recreate_a_dropped_database(cluster, client, tenant, database):
     with closing(connect(cluster.addresses, database, create=False)) as connection:
         assert connection.execute("SELECT * FROM t").fetchall() == [("old",)]
         client.drop_database(database)
@@ -191,12 +193,12 @@ def lose_the_answer(monkeypatch, meanwhile):
     monkeypatch.setattr(drop_database, "remove", lost)
 
 
-def test_a_lost_answer(client, tenant, database, monkeypatch):
+def test_drop_succeeds_although_its_answer_is_lost(client, tenant, database, monkeypatch):
     lose_the_answer(monkeypatch, lambda: None)
     assert client.drop_database(database)
 
 
-def test_a_removal_is_never_repeated(client, tenant, database, monkeypatch):
+def test_drop_with_a_lost_answer_spares_a_recreated_database(client, tenant, database, monkeypatch):
     """It would remove the database that has got the name meanwhile."""
     lose_the_answer(monkeypatch, lambda: create(tenant, "new"))
     with pytest.raises(CommitUnknown, match="remove it again"):
@@ -204,7 +206,7 @@ def test_a_removal_is_never_repeated(client, tenant, database, monkeypatch):
     assert tenant.execute("SELECT * FROM t").fetchall() == [("new",)]
 
 
-def test_the_leader_is_lost_before_the_commit(new_client, victims, database, monkeypatch):  # noqa: F811
+def test_failover_during_a_drop_raises_commit_unknown(new_client, victims, database, monkeypatch):  # noqa: F811
     with closing(connect(victims.addresses, database)) as connection:
         create(connection, "old")
     lock, leaders = drop_database.lock, [victims.leader_index()]
@@ -222,7 +224,7 @@ def test_the_leader_is_lost_before_the_commit(new_client, victims, database, mon
     assert client.drop_database(database)
 
 
-def test_a_leader_that_another_program_hosts(new_client):  # noqa: F811
+def test_drop_works_on_a_plain_libdqlite_leader(new_client):  # noqa: F811
     with LocalCluster(1, launcher=plain()) as cluster:
         client = new_client(cluster.addresses)
         with closing(connect(cluster.addresses, "app")) as connection:

@@ -69,7 +69,7 @@ def rows(connection):
         ("dir=a&voters=5", "member_options"),
     ],
 )
-def test_a_url_that_cannot_have_its_effect_is_refused(query, words):
+def test_invalid_or_conflicting_dir_url_is_refused(query, words):
     with pytest.raises(InterfaceError, match=words):
         parse_options(f"dqlite:///shop?{query}")
 
@@ -92,7 +92,7 @@ def test_a_wrong_option_of_the_member_is_refused(data_dir, wrong):
 
 
 @pytest.mark.slow
-def test_other_systems_are_told_what_to_do(data_dir, monkeypatch):
+def test_dir_url_outside_linux_fails_with_instructions(data_dir, monkeypatch):
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NotSupportedError, match="only on Linux") as caught:
         dqlite_dbapi.connect(f"dqlite:///shop?dir={data_dir}")
@@ -108,7 +108,7 @@ def test_a_missing_package_is_named(data_dir, monkeypatch):
         dqlite_dbapi.connect(url_in(data_dir))
 
 
-def test_a_frozen_program_is_told_to_use_a_service(data_dir, monkeypatch):
+def test_dir_url_in_a_frozen_executable_suggests_a_service(data_dir, monkeypatch):
     monkeypatch.setitem(sys.modules, "dqlite_node.embedded_member", None)
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     with pytest.raises(NotSupportedError, match=r"frozen program.*dqlite_node run"):
@@ -116,7 +116,7 @@ def test_a_frozen_program_is_told_to_use_a_service(data_dir, monkeypatch):
 
 
 @pytest.mark.slow
-def test_only_who_may_create_a_database_makes_a_directory(data_dir, tmp_path):
+def test_create_false_and_dump_create_no_data_directory(data_dir, tmp_path):
     with pytest.raises(OperationalError, match="data does not exist"):
         dqlite_dbapi.connect(url_in(data_dir), create=False)
     with pytest.raises(OperationalError, match="data does not exist"):
@@ -178,7 +178,7 @@ def test_a_program_that_connects_again_and_again_keeps_its_member(data_dir):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_members_of_freed_connections_stay_up_to_a_limit(data_dir, monkeypatch):
+def test_number_of_unused_members_left_running_is_limited(data_dir, monkeypatch):
     monkeypatch.setattr(embedded_member, "_MAX_UNUSED", 1)
     folders = [data_dir / name for name in "abc"]
     for folder in folders:
@@ -269,13 +269,13 @@ def test_a_forked_child_shares_the_member_and_does_not_stop_it(data_dir):
 
 
 @pytest.mark.slow
-def test_a_pool_has_its_member_before_the_program_can_fork(data_dir):
+def test_pool_starts_its_member_on_construction(data_dir):
     with closing(ConnectionPool(url_in(data_dir), min_size=0, max_size=1)):
         assert member_pid(data_dir) is not None
 
 
 @pytest.mark.slow
-def test_a_second_process_loads_little_beside_a_running_member(data_dir):
+def test_second_process_connects_without_heavy_imports(data_dir):
     code = (
         "import sys, dqlite_dbapi; dqlite_dbapi.connect(sys.argv[1]).close(); print(*sys.modules)"
     )
@@ -288,7 +288,7 @@ def test_a_second_process_loads_little_beside_a_running_member(data_dir):
 
 
 @pytest.mark.slow
-def test_the_url_grows_to_three_members(data_dir, addresses):
+def test_single_member_grows_to_three_through_url_options(data_dir, addresses):
     with closing(dqlite_dbapi.connect(url_in(data_dir / "0"))) as connection:
         add(connection, "alone")
     for number, address in enumerate(addresses):
@@ -320,7 +320,9 @@ def test_two_directories_with_data_are_not_merged(data_dir, addresses):
 
 
 @pytest.mark.slow
-def test_only_dir_uses_the_members_tls(driver_connect, data_dir, addresses, certificates):
+def test_url_with_only_dir_uses_the_tls_settings_of_the_member(
+    driver_connect, data_dir, addresses, certificates
+):
     address, files = addresses[0], certificates.options("member")
     with closing(driver_connect(url_in(data_dir, address=address, **files))) as first:
         add(first, 1)

@@ -18,7 +18,7 @@ NAMES = (
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_class_is_also_that_of_sqlite3(name):
+def test_each_exception_subclasses_its_sqlite3_counterpart(name):
     assert issubclass(getattr(dqlite_dbapi, name), getattr(sqlite3, name))
 
 
@@ -30,7 +30,7 @@ def test_each_class_is_also_that_of_sqlite3(name):
         ("SELEC 1", sqlite3.OperationalError, 'near "SELEC": syntax error'),
     ],
 )
-def test_what_sqlite_says_is_the_whole_text(connection, table, sql, kind, text):
+def test_error_text_is_exactly_the_sqlite_message(connection, table, sql, kind, text):
     with pytest.raises(kind) as caught:
         connection.execute(sql)
     error = caught.value
@@ -78,7 +78,7 @@ def test_a_key_of_the_wrong_type_is_an_integrity_error_and_a_data_error(connecti
     assert type(pickle.loads(pickle.dumps(caught.value))).__name__ == "DataError"  # noqa: S301
 
 
-def test_a_hint_is_in_the_note(connection, database):
+def test_hint_appears_in_the_exception_notes(connection, database):
     with pytest.raises(sqlite3.OperationalError) as caught:
         connection.execute("SELECT * FROM missing")
     assert database in caught.value.hint
@@ -93,7 +93,7 @@ def test_a_hint_is_in_the_note(connection, database):
     ("sql", "parameters"),
     [("SELECT %s", (1,)), ("SELECT * FROM t WHERE a = %s", (1,)), ("SELECT %(a)s", {"a": 1})],
 )
-def test_parameters_in_the_style_of_other_drivers(connection, sql, parameters):
+def test_percent_placeholders_get_a_hint(connection, sql, parameters):
     with pytest.raises(errors.Error) as caught:
         connection.execute(sql, parameters)
     assert "write ? or :name" in caught.value.hint

@@ -149,7 +149,7 @@ def outcome(connection, schema, sql, items):
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case[0] for case in CASES])
-def test_nothing_differs_from_sqlite3(connection, case):
+def test_executemany_matches_sqlite3(connection, case):
     _, schema, sql, items = case
     local = sqlite3.connect(":memory:")
     local.execute("PRAGMA foreign_keys = 1")
@@ -161,7 +161,7 @@ def test_nothing_differs_from_sqlite3(connection, case):
     assert {name: seen[name] for name in expected} == expected
 
 
-def test_rows_are_taken_one_by_one_and_in_time(connection, table):
+def test_all_rows_of_a_long_generator_are_inserted(connection, table):
     held = []
 
     def items():
@@ -176,7 +176,7 @@ def test_rows_are_taken_one_by_one_and_in_time(connection, table):
 
 @pytest.mark.parametrize("error", [RuntimeError, ZeroDivisionError])
 @pytest.mark.parametrize("count", [0, 1, 2, 300, 5000])
-def test_an_error_of_the_iterator_comes_after_its_rows(connection, table, error, count):
+def test_rows_before_an_iterator_error_are_inserted(connection, table, error, count):
     def items():
         for n in range(count):
             yield 100 + n, "v"
@@ -198,7 +198,7 @@ def test_an_error_of_the_iterator_comes_after_its_rows(connection, table, error,
     ],
 )
 @pytest.mark.parametrize("at", [0, 1, 5, 300])
-def test_a_bad_item_comes_after_the_rows_before_it(connection, table, bad, error, at):
+def test_rows_before_an_invalid_item_are_inserted(connection, table, bad, error, at):
     items = [(100 + n, "v") for n in range(at)]
     with pytest.raises(error):
         connection.executemany("INSERT INTO t VALUES (?, ?)", [*items, bad, (99, 0)])
@@ -209,7 +209,7 @@ def test_a_bad_item_comes_after_the_rows_before_it(connection, table, bad, error
 class TestIteratorsThatUseTheConnection:
     """Generators that query and write while they are asked for rows (blocking driver only)."""
 
-    def test_they_see_the_rows_before(self, connection, table):
+    def test_query_in_the_iterator_sees_the_earlier_rows(self, connection, table):
         def items():
             for _ in range(200):
                 yield connection.execute("SELECT max(id) + 1, count(*) FROM t").fetchone()
@@ -218,7 +218,7 @@ class TestIteratorsThatUseTheConnection:
         rows = connection.execute("SELECT * FROM t WHERE id > 3").fetchall()
         assert rows == [(n, n - 1) for n in range(4, 204)]
 
-    def test_they_see_rows_that_are_under_way(self, connection, table):
+    def test_query_in_the_iterator_sees_rows_still_in_the_pipeline(self, connection, table):
         def items():
             for n in range(10, 9010):
                 if n % 3000 == 0:
@@ -228,7 +228,7 @@ class TestIteratorsThatUseTheConnection:
         cursor = connection.executemany("INSERT INTO t VALUES (?, ?)", items())
         assert cursor.rowcount == 9000
 
-    def test_they_may_close_it(self, connection, table):
+    def test_closing_the_connection_in_the_iterator_raises_an_error(self, connection, table):
         def items():
             for n in range(10, 9010):
                 if n == 6000:
@@ -238,7 +238,7 @@ class TestIteratorsThatUseTheConnection:
         with pytest.raises(dqlite_dbapi.Error):
             connection.executemany("INSERT INTO t VALUES (?, ?)", items())
 
-    def test_they_may_write_commit_and_roll_back(self, connection, table):
+    def test_iterator_may_write_commit_and_roll_back(self, connection, table):
         def items():
             yield 10, "a"
             connection.commit()
@@ -253,7 +253,7 @@ class TestIteratorsThatUseTheConnection:
         rows = connection.execute("SELECT id FROM t WHERE id > 3").fetchall()
         assert rows == [(10,), *[(n,) for n in range(12, 100)]]
 
-    def test_an_error_of_a_row_ends_it_even_if_it_is_caught(self, connection, table):
+    def test_row_error_ends_executemany_even_if_the_iterator_catches_it(self, connection, table):
         def items():
             yield from ((n, "v") for n in range(10, 30))
             yield 1, "again"
@@ -273,7 +273,7 @@ class TestIteratorsThatUseTheConnection:
         assert connection.execute("SELECT count(*), sum(i) FROM b").fetchone() == (20000, 200010000)
 
 
-def test_values_are_read_when_their_row_is_taken(connection, table):
+def test_iterator_may_reuse_a_mutable_row(connection, table):
     shared, row = bytearray(b"0"), [0, 0]
 
     def items():
@@ -287,7 +287,7 @@ def test_values_are_read_when_their_row_is_taken(connection, table):
     assert values == [(b"%d" % n,) for n in range(10)]
 
 
-def test_adapters(connection):
+def test_adapters_apply_to_every_row(connection):
     connection.execute("CREATE TABLE d (day TEXT, n TEXT)")
     connection.register_adapter(int, str)
     days = [datetime.date(2026, 1, 1) + datetime.timedelta(n) for n in range(100)]
@@ -297,7 +297,7 @@ def test_adapters(connection):
 
 
 @pytest.mark.parametrize("sql", ["INSERT INTO t VALUES (?, ?)", "UPDATE t SET value = ?2 || ?1"])
-def test_autocommit_keeps_each_row(connect, table, sql):
+def test_autocommit_keeps_the_rows_before_a_failure(connect, table, sql):
     connection = connect(autocommit=True)
     cursor = connection.executemany(sql, [(n, "v") for n in range(10, 30)])
     assert cursor.rowcount == (20 if "INSERT" in sql else 60)
@@ -307,7 +307,7 @@ def test_autocommit_keeps_each_row(connect, table, sql):
     assert connection.execute("SELECT id FROM t WHERE id > 60").fetchall() == [(70,)]
 
 
-def test_a_transaction_of_the_program_s_own(connect, table):
+def test_user_savepoint_can_roll_back_a_failed_executemany(connect, table):
     connection = connect(autocommit=True)
     connection.execute("SAVEPOINT dqlite_many")
     connection.executemany("INSERT INTO t VALUES (?, 'v')", [(n,) for n in range(10, 300)])
@@ -326,12 +326,12 @@ def test_each_row_is_traced(connection, table):
     assert seen.count("INSERT INTO t VALUES (?, 0)") == 190
 
 
-def test_no_rows(connection, table):
+def test_empty_input_opens_no_transaction(connection, table):
     assert connection.executemany("INSERT INTO t VALUES (?, 0)", []).rowcount == 0
     assert not connection.in_transaction
 
 
-def test_long_values(connection, table):
+def test_large_values_are_stored_intact(connection, table):
     values = [bytes([n]) * 400_000 for n in range(12)]
     connection.executemany("INSERT INTO t VALUES (?, ?)", list(enumerate(values, 10)))
     assert connection.execute("SELECT value FROM t WHERE id >= 10").fetchall() == [
@@ -339,13 +339,13 @@ def test_long_values(connection, table):
     ]
 
 
-def test_many_rows_with_a_slow_query_limit(connect):
+def test_executemany_works_with_slow_query_and_transaction_timeout(connect):
     connection = connect(slow_query=60.0, transaction_timeout=30.0)
     connection.execute("CREATE TABLE m (a)")
     assert connection.executemany("INSERT INTO m VALUES (?)", [(1,)] * 500).rowcount == 500
 
 
-def test_the_iterator_may_leave_a_long_result(single, database):
+def test_iterator_may_abandon_a_long_result_on_the_same_connection(single, database):
     def rows():
         for number in range(100, 104):
             cursor = connection.execute(

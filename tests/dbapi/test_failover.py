@@ -58,7 +58,7 @@ def test_an_idle_connection_finds_the_new_leader(victims, connect):
         assert index_of(victims, connection) != old
 
 
-def test_members_are_learned_from_the_first_one_that_is_asked(victims, connect):
+def test_failover_works_with_only_the_old_leaders_address(victims, connect):
     leader = victims.wait_leader()
     connection = connect([leader], autocommit=True)
     connection.execute("CREATE TABLE t (a)")
@@ -67,7 +67,7 @@ def test_members_are_learned_from_the_first_one_that_is_asked(victims, connect):
     assert connection.server.address != leader
 
 
-def test_an_open_transaction_is_lost_and_says_so(victims, connect):
+def test_open_transaction_raises_connection_lost_until_rollback(victims, connect):
     connection = connect()
     connection.execute("CREATE TABLE t (a)")
     connection.commit()
@@ -120,7 +120,7 @@ def test_settings_survive_a_reconnect(proxy, proxied):
 
 
 @pytest.mark.parametrize("options", [{}, {"create": False}])
-def test_foreign_keys_stay_deferred_for_the_next_transaction(proxy, proxied, options):
+def test_deferred_foreign_keys_survive_a_reconnect_for_one_transaction(proxy, proxied, options):
     proxied().executescript("CREATE TABLE p (a PRIMARY KEY); CREATE TABLE c (a REFERENCES p)")
     connection = proxied(foreign_keys=True, **options)
     connection.execute("PRAGMA defer_foreign_keys = ON")
@@ -143,7 +143,7 @@ def test_a_transfer_of_leadership_goes_unnoticed(victims, connect):
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (3,)
 
 
-def test_only_a_transaction_that_has_merely_begun_goes_on_at_the_next_leader(victims, connect):
+def test_only_an_empty_transaction_survives_a_leader_change(victims, connect):
     begun, reader, writer = connect(autocommit=True), connect(autocommit=True), connect()
     begun.execute("CREATE TABLE t (a)")
     writer.execute("INSERT INTO t VALUES (0)")  # with the driver's own BEGIN
@@ -182,7 +182,7 @@ def _tried(client, member):
 
 
 @pytest.mark.parametrize("leader", [True, False])
-def test_a_frozen_member_delays_little(victims, connect, leader):
+def test_connect_does_not_wait_for_a_frozen_member(victims, connect, leader):
     current = victims.leader_index()
     victims.pause(current if leader else (current + 1) % 3)
     try:
@@ -279,7 +279,7 @@ def wait_for_rows(acknowledged, more):
     wait_until(lambda: len(acknowledged) >= goal)
 
 
-def test_a_search_in_a_daemon_thread_does_not_delay_the_program_s_end():
+def test_leader_search_in_a_daemon_thread_does_not_delay_exit():
     code = """
 import threading, time
 import dqlite_dbapi
@@ -292,7 +292,7 @@ time.sleep(0.5)
     subprocess.run([sys.executable, "-c", code], check=True, timeout=20)
 
 
-def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(proxy, proxied):
+def test_loss_of_temporary_tables_or_attachments_raises_once(proxy, proxied):
     """Else a statement for a temporary table runs on the real one."""
     proxied().executescript("CREATE TABLE price (amount); INSERT INTO price VALUES (100)")
     makes = (
@@ -323,7 +323,7 @@ def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(proxy, pro
         ("CREATE TEMP TABLE s (a); CREATE TEMP VIEW v AS SELECT 1; DROP TABLE s", True),
     ],
 )
-def test_only_temporary_objects_that_are_left_are_missed(proxy, proxied, script, is_left):
+def test_reconnect_raises_only_if_temporary_objects_still_existed(proxy, proxied, script, is_left):
     connection = proxied(autocommit=True)
     for sql in script.split(";"):
         connection.execute(sql)
@@ -344,7 +344,7 @@ def test_only_temporary_objects_that_are_left_are_missed(proxy, proxied, script,
         "DELETE FROM changes WHERE a = 9; SELECT changes(); INSERT INTO changes VALUES (2)",
     ],
 )
-def test_what_needs_no_write_of_a_lost_session_goes_on(proxy, proxied, script):
+def test_statements_that_need_no_earlier_rowid_run_after_a_reconnect(proxy, proxied, script):
     connection = proxied(autocommit=True)
     connection.executescript("CREATE TABLE changes (a); INSERT INTO changes (a) VALUES (1)")
     proxy.cut()
@@ -353,7 +353,7 @@ def test_what_needs_no_write_of_a_lost_session_goes_on(proxy, proxied, script):
 
 
 @pytest.mark.parametrize("types", [0, dqlite_dbapi.PARSE_DECLTYPES])
-def test_an_upsert_that_updates_does_not_make_the_last_rowid_known(proxy, proxied, types):
+def test_last_rowid_stays_unknown_after_a_reconnect_and_an_updating_upsert(proxy, proxied, types):
     connection = proxied(autocommit=True, detect_types=types)
     upsert = "INSERT INTO t VALUES (7, 0) ON CONFLICT DO UPDATE SET a = a + 1"
     connection.executescript(f"CREATE TABLE t (id INTEGER PRIMARY KEY, a); {upsert}")
@@ -363,7 +363,7 @@ def test_an_upsert_that_updates_does_not_make_the_last_rowid_known(proxy, proxie
         connection.execute("INSERT INTO t (a) VALUES (last_insert_rowid())")
 
 
-def test_the_last_write_of_a_lost_session_is_not_known(proxy, proxied):
+def test_last_insert_rowid_and_changes_raise_after_a_reconnect(proxy, proxied):
     statements = {
         "t": "SELECT last_insert_rowid()",
         "u": "SELECT changes() AS n",

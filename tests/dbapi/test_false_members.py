@@ -110,7 +110,7 @@ def test_a_login_needs_tls_1_3(driver_connect):
     assert not received
 
 
-def test_with_an_authority_the_certificate_counts_too(driver_connect, context, trusted):
+def test_login_with_a_ca_also_verifies_the_certificate(driver_connect, context, trusted):
     with (
         false_member(context, challenge) as (address, received),
         pytest.raises(NoLeader, match="certificate verify failed"),
@@ -119,7 +119,9 @@ def test_with_an_authority_the_certificate_counts_too(driver_connect, context, t
     assert not received
 
 
-def test_a_member_that_may_lag_is_asked_again(driver_connect, context, monkeypatch):
+def test_login_is_retried_at_a_member_whose_users_may_be_outdated(
+    driver_connect, context, monkeypatch
+):
     monkeypatch.setattr(search, "SYNC_GRACE", 60)
     codes = iter((535, 279))
     answer = lambda _: failure(next(codes, 279), "unknown")  # noqa: E731

@@ -25,7 +25,9 @@ def closed_default(monkeypatch):
         yield
 
 
-def test_without_a_host_the_error_names_dir(driver_connect, closed_default, database):
+def test_error_for_a_url_without_a_host_suggests_the_dir_option(
+    driver_connect, closed_default, database
+):
     url = f"dqlite:///{database}.db?connect_timeout=0.1&timeout=0.1"
     with Client(url) as client:
         for call in (
@@ -37,7 +39,7 @@ def test_without_a_host_the_error_names_dir(driver_connect, closed_default, data
                 call()
 
 
-def test_a_host_that_looks_like_a_file():
+def test_host_that_looks_like_a_file_name_gets_a_hint_at_dir():
     for target in ("app.db", "db.sqlite3", "dqlite://app.db", "dqlite://./app.db"):
         assert "?dir=" in unreachable_hint(parse_options(target))
     for target in ("127.0.0.1:9001", "db1", "app.db:9002", "dqlite:///app.db?dir=data"):

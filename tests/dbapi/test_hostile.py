@@ -168,7 +168,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("answer", "kind"), ANSWERS.values(), ids=list(ANSWERS))
 @pytest.mark.parametrize("sql", ["SELECT 1", "DELETE FROM t"])
-def test_bad_answers(answer, kind, sql, peer):
+def test_malformed_answers_raise_a_disconnect_error(answer, kind, sql, peer):
     connection, seen = peer(answer, timeout=SHORT if kind is LATE else 30)
     with little(), pytest.raises(Error) as caught:
         connection.execute(sql)
@@ -180,7 +180,7 @@ def test_bad_answers(answer, kind, sql, peer):
     assert connection.closed or seen.is_over.wait(30)
 
 
-def test_a_setting_that_is_refused_is_an_error_of_connecting(peer):
+def test_refused_session_setting_fails_the_connect(peer):
     def hello(connection):
         greet(connection)
         connection.sendall(failure(23, "not authorized"))
@@ -190,7 +190,7 @@ def test_a_setting_that_is_refused_is_an_error_of_connecting(peer):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_a_member_that_another_program_hosts(peer, is_old):
+def test_plain_libdqlite_member_is_accepted_unless_too_old(peer, is_old):
     """It knows nothing of what ours tell about themselves. Versions before 1.18.3 are refused."""
 
     def hello(connection):
@@ -229,7 +229,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize("body", ROWS.values(), ids=list(ROWS))
-def test_bad_rows(body, peer):
+def test_malformed_rows_raise_protocol_violation(body, peer):
     connection, seen = peer(send(message(7, body)))
     with little(), pytest.raises(ProtocolViolation) as caught:
         connection.execute("SELECT 1")
@@ -245,13 +245,13 @@ def test_text_that_is_not_utf8_is_an_error_of_that_statement(peer):
     assert connection.execute("DELETE FROM t").rowcount == 0
 
 
-def test_a_name_that_is_not_utf8_can_be_told_from_others(peer):
+def test_invalid_utf8_in_a_column_name_is_surrogate_escaped(peer):
     body = struct.pack("<Q", 1) + b"\xff".ljust(8, b"\0") + DONE
     connection, _ = peer(send(message(7, body)))
     assert connection.execute("SELECT 1").description[0][0] == "\udcff"
 
 
-def test_a_failure_whose_text_is_not_utf8_is_that_failure(peer):
+def test_failure_with_invalid_utf8_keeps_its_error_code(peer):
     body = struct.pack("<Q", 1) + b"\xff\0".ljust(8, b"\0")
     connection, _ = peer(send(message(0, body)))
     with pytest.raises(OperationalError) as caught:
@@ -260,7 +260,7 @@ def test_a_failure_whose_text_is_not_utf8_is_that_failure(peer):
     assert not caught.value.is_disconnect
 
 
-def test_a_failure_behind_partial_rows_is_understood(peer):
+def test_failure_after_partial_rows_is_raised_by_fetch(peer):
     body = struct.pack("<Q", 1) + text("a") + failure(5, "database is locked")[8:]
     connection, _ = peer(send(rows(PART) + message(0, body)))
     cursor = connection.execute("SELECT 1")
@@ -281,7 +281,7 @@ SECOND_PARTS = {
 
 
 @pytest.mark.parametrize(("answer", "kind"), SECOND_PARTS.values(), ids=list(SECOND_PARTS))
-def test_bad_second_chunks(answer, kind, peer):
+def test_malformed_second_chunk_raises_a_disconnect_error(answer, kind, peer):
     connection, seen = peer(answer, timeout=1.5 if kind is LATE else 30)
     cursor = connection.execute("SELECT 1")
     with little():
@@ -293,7 +293,7 @@ def test_bad_second_chunks(answer, kind, peer):
 
 
 @pytest.mark.parametrize("leave", ["close", "another statement"])
-def test_rows_without_end_can_be_left(leave, peer):
+def test_endless_row_stream_can_be_abandoned(leave, peer):
     """They are taken part by part as they are asked for, and given up when nobody wants them."""
     connection, seen = peer(repeat(rows(PART, 200)))
     with little(30.0):
@@ -310,7 +310,7 @@ def test_rows_without_end_can_be_left(leave, peer):
     assert leave != "close" or seen.is_over.wait(30)
 
 
-def test_chunks_with_other_columns(peer):
+def test_chunk_with_different_columns_raises_protocol_violation(peer):
     wider = struct.pack("<Q", 2) + text("a") + text("b") + b"\x11" + bytes(7) + bytes(16) + DONE
     connection, _ = peer(send(rows(PART) + message(7, wider)))
     with pytest.raises(ProtocolViolation):
@@ -318,7 +318,7 @@ def test_chunks_with_other_columns(peer):
 
 
 @pytest.mark.parametrize("sql", ["SELECT 2", "DELETE FROM t"])
-def test_an_answer_that_nobody_has_asked_for(sql, peer):
+def test_unsolicited_answer_is_not_used_for_the_next_statement(sql, peer):
     """It comes between two statements, and is not taken for that of the second one."""
 
     def twice(connection):
@@ -339,7 +339,7 @@ def test_an_answer_that_nobody_has_asked_for(sql, peer):
     wait_until(lambda: seen.opened > 1)
 
 
-def test_a_list_of_thousands_of_members(peer):
+def test_huge_member_list_does_not_hang_the_driver(peer):
     def hello(connection):
         host, port = connection.getsockname()
         listed = {f"127.1.{n >> 8}.{n & 255}:1": f"{host}:{port}" for n in range(3000)}
@@ -351,7 +351,7 @@ def test_a_list_of_thousands_of_members(peer):
         connection.execute("SELECT 1")
 
 
-def test_an_answer_that_comes_too_late_is_nobodys(peer):
+def test_late_answer_is_not_used_for_the_next_statement(peer):
     """It arrives after the deadline, on a connection that is not used any more."""
     is_late, was_sent, is_first = threading.Event(), threading.Event(), threading.Lock()
 
@@ -393,7 +393,7 @@ RECORDS = {
 
 @pytest.mark.parametrize("transport", ["tls"], indirect=True)
 @pytest.mark.parametrize("raw", RECORDS.values(), ids=list(RECORDS))
-def test_garbage_in_tls(raw, peer):
+def test_corrupt_tls_record_leaves_a_write_unknown(raw, peer):
     connection, seen = peer(below_tls(raw))
     with little(), pytest.raises(CommitUnknown) as caught:
         connection.execute("DELETE FROM t")
@@ -402,7 +402,7 @@ def test_garbage_in_tls(raw, peer):
 
 
 @pytest.mark.parametrize("transport", ["tls"], indirect=True)
-def test_an_end_without_a_word_is_no_end_of_the_answer(peer):
+def test_truncated_tls_stream_leaves_a_write_unknown(peer):
     """A stream that is cut below TLS is a lost connection, whatever came before."""
     connection, _ = peer(send(RESULT[:16], end))
     with pytest.raises(CommitUnknown):

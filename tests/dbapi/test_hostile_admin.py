@@ -83,7 +83,9 @@ CALLS = {
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=list(CALLS))
 @pytest.mark.parametrize("answer", ANSWERS.values(), ids=list(ANSWERS))
-def test_bad_answers_to_requests(answer, call, member, runner, transport):
+def test_malformed_answers_to_admin_requests_raise_driver_errors(
+    answer, call, member, runner, transport
+):
     address = member(answer)
     client = runner("client", [address], timeout=0.25, **transport.options)
     with little(), pytest.raises((OperationalError, InternalError)):
@@ -107,7 +109,9 @@ COPIES = {
 
 @pytest.mark.parametrize("answer", COPIES.values(), ids=list(COPIES))
 @pytest.mark.parametrize("kind", ["dump", "snapshot"])
-def test_bad_copies(answer, kind, member, runner, transport, tmp_path):
+def test_malformed_dump_answer_raises_and_leaves_no_file(
+    answer, kind, member, runner, transport, tmp_path
+):
     address = member(answer)
     options = "&".join(f"{name}={value}" for name, value in transport.options.items())
     source = f"dqlite://{address}/db?{options}"
@@ -135,7 +139,9 @@ def words(request):
 
 
 @pytest.mark.parametrize("answers", BULK.values(), ids=list(BULK))
-def test_bad_answers_to_many(answers, transport, driver_connect, database):
+def test_malformed_executemany_answers_raise_a_disconnect_error(
+    answers, transport, driver_connect, database
+):
     def answer(connection):
         connection.sendall(message(6, bytes(16)))  # BEGIN
         while request := connection.recv(1 << 20):

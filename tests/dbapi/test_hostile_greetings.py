@@ -88,7 +88,9 @@ def after_the_flight(script):
 
 
 @pytest.mark.parametrize("script", GREETINGS.values(), ids=list(GREETINGS))
-def test_peers_that_are_no_members(script, database, driver_connect, transport):
+def test_invalid_greeting_raises_no_leader_with_the_address(
+    script, database, driver_connect, transport
+):
     with FakeServer(after_the_flight(script), transport.context) as peer:
         with little(), pytest.raises(NoLeader) as caught:
             driver_connect(peer.address, database, connect_timeout=0.3, **transport.options)
@@ -117,7 +119,7 @@ def follower(leader):
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
-def test_redirects_in_a_circle(size, database, driver_connect, transport):
+def test_redirect_loop_raises_no_leader(size, database, driver_connect, transport):
     peers: list[FakeServer] = []
 
     def named(number):
@@ -134,7 +136,9 @@ def test_redirects_in_a_circle(size, database, driver_connect, transport):
 @pytest.mark.parametrize(
     "named", ["", "nowhere", "h:99999999", "\x01:1", "[::1", "x" * 70_000 + ":1", "@", "a b:1"]
 )
-def test_a_redirect_to_no_address(named, database, driver_connect, transport):
+def test_redirect_to_an_invalid_address_raises_no_leader(
+    named, database, driver_connect, transport
+):
     with (
         FakeServer(follower(lambda: named), transport.context) as peer,
         little(),

@@ -83,7 +83,7 @@ def test_a_redirect_into_another_cluster_is_refused(crossed, driver_connect):
     assert "an address for each member" in caught.value.hint
 
 
-def test_a_forward_to_a_follower_names_the_remedy(network):
+def test_port_forward_to_only_a_follower_fails_with_a_hint(network):
     with (
         Client(network.ports[0], secret=NEW, timeout=2) as client,
         pytest.raises(NoLeader) as caught,
@@ -93,7 +93,9 @@ def test_a_forward_to_a_follower_names_the_remedy(network):
 
 
 @pytest.mark.parametrize("consistency", ["leader", "stale"])
-def test_all_forwarded_ports_lead_to_their_own_cluster(crossed, driver_connect, consistency):
+def test_forwarded_ports_reach_the_right_cluster_despite_address_clashes(
+    crossed, driver_connect, consistency
+):
     with closing(driver_connect(crossed.ports, consistency=consistency, **LOGIN)) as db:
         assert site(db) == "production"
 
@@ -108,7 +110,7 @@ def test_a_client_that_has_lost_its_cluster_takes_no_other(crossed, driver_conne
         assert client.health(30).leader is None
 
 
-def test_a_leader_that_was_just_seen_is_checked_too(network, staging, monkeypatch):
+def test_cached_leader_address_is_checked_for_its_cluster_identity(network, staging, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.nodestore._MEMBER_LIST_TTL", 3600)
     del network.routes[network.own[-1]]
     dqlite_dbapi.connect(network.ports[0], **LOGIN).close()
@@ -128,14 +130,14 @@ def test_a_new_cluster_at_the_urls_address_is_found(network, staging, driver_con
         network.routes[staging] = network.nowhere
 
 
-def test_the_status_is_not_that_of_the_other_cluster(crossed):
+def test_health_flags_addresses_answered_by_another_cluster(crossed):
     with Client(crossed.ports, **LOGIN) as client:
         health = client.health(30)
     assert {each.address for each in health.members} == {*health.strangers} == {*crossed.own}
     assert health.is_out_of_reach
 
 
-def test_administration_through_forwarded_ports(outside, database, caplog):
+def test_administration_works_through_forwarded_ports(outside, database, caplog):
     with Client(outside.ports, **LOGIN) as client:
         members = client.cluster()
         assert client.leader() == outside.own[-1]
@@ -158,14 +160,14 @@ def test_a_client_asks_the_members_of_a_rebuilt_cluster(network):
 
 
 @pytest.mark.parametrize("first_call", [Client.leader, Client.health])
-def test_a_listed_address_must_lead_to_that_member(crossed, first_call):
+def test_admin_call_refuses_an_address_answered_by_another_cluster(crossed, first_call):
     with Client(crossed.ports[-1], **LOGIN) as client:
         first_call(client)
         with pytest.raises(OperationalError, match="another cluster"):
             client.weight(crossed.own[0], 1)
 
 
-def test_backups_through_a_port_that_leads_to_the_leader(outside, tmp_path, caplog):
+def test_backup_works_through_a_port_forward_to_the_leader(outside, tmp_path, caplog):
     options = parse_options(outside.ports[-1], **LOGIN)
     assert dump(options, tmp_path / "copy.db").is_leader
     assert "no leader" not in caplog.text
@@ -178,7 +180,7 @@ def test_backups_through_a_port_that_leads_to_the_leader(outside, tmp_path, capl
                 each.check()
 
 
-def test_a_dump_from_a_named_member(crossed, tmp_path):
+def test_dump_refuses_an_address_answered_by_another_cluster(crossed, tmp_path):
     options, path = parse_options(crossed.ports[0], **LOGIN), tmp_path / "copy.db"
     with pytest.raises(OperationalError, match="another cluster"):
         dump(options, path, address=crossed.own[1])

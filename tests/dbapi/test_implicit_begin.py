@@ -54,14 +54,14 @@ def assert_follows(connection, other):
 
 
 @pytest.mark.parametrize("sql", UNCHANGING)
-def test_a_schema_statement_that_changes_nothing(connection, other, sql):
+def test_no_op_ddl_leaves_no_transaction(connection, other, sql):
     connection.execute(sql)
     assert not connection.in_transaction
     assert_follows(connection, other)
 
 
 @pytest.mark.parametrize("pragmas", [["secure_delete = 1"], ["query_only = 1", "query_only = OFF"]])
-def test_it_leaves_no_transaction_after_pragmas_either(connection, other, pragmas):
+def test_no_op_ddl_after_pragmas_leaves_no_transaction(connection, other, pragmas):
     for pragma in pragmas:
         connection.execute(f"PRAGMA {pragma}")
     connection.execute(CREATE)
@@ -76,7 +76,7 @@ def test_it_leaves_no_transaction_after_pragmas_either(connection, other, pragma
         "CREATE TABLE IF NOT EXISTS temp/**/.s (a)",
     ],
 )
-def test_a_temporary_table_is_kept_wherever_its_comments_are(connection, sql):
+def test_create_temp_table_is_recognised_despite_comments(connection, sql):
     connection.execute(sql)
     connection.commit()
     assert rows(connection, "SELECT count(*) FROM s") == [0]
@@ -85,7 +85,7 @@ def test_a_temporary_table_is_kept_wherever_its_comments_are(connection, sql):
     assert rows(connection, "SELECT name FROM sqlite_temp_master") == []
 
 
-def test_executemany_and_executescript_after_it(connection, other):
+def test_executemany_works_after_no_op_ddl_and_another_writer(connection, other):
     connection.executescript(f"{CREATE}; DROP TABLE IF EXISTS missing")
     connection.execute(CREATE)
     other.execute("INSERT INTO t VALUES (1)")
@@ -104,14 +104,14 @@ def test_executemany_and_executescript_after_it(connection, other):
         ("DELETE FROM missing", "no such table"),
     ],
 )
-def test_a_first_statement_that_fails(connection, other, sql, message):
+def test_failed_first_statement_leaves_no_stale_snapshot(connection, other, sql, message):
     with pytest.raises(OperationalError, match=message):
         connection.execute(sql)
     assert_follows(connection, other)
 
 
 @pytest.mark.parametrize("sql", ["DELETE FROM t", "CREATE TABLE IF NOT EXISTS u (a)"])
-def test_a_first_statement_that_finds_the_database_locked(connect, other, sql):
+def test_busy_first_statement_leaves_no_stale_snapshot(connect, other, sql):
     connection = connect(busy_timeout=0.05)
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(Busy):
@@ -120,7 +120,7 @@ def test_a_first_statement_that_finds_the_database_locked(connect, other, sql):
     assert_follows(connection, other)
 
 
-def test_what_a_failed_statement_leaves_is_kept(connection, other):
+def test_partial_rows_of_insert_or_fail_can_be_committed(connection, other):
     with pytest.raises(IntegrityError):
         connection.execute("INSERT OR FAIL INTO t VALUES (1), (1)")
     with pytest.raises(OperationalError):
@@ -139,7 +139,7 @@ def test_what_a_failed_statement_leaves_is_kept(connection, other):
         "PRAGMA user_version = 7",
     ],
 )
-def test_a_change_is_undone_by_a_rollback(connection, other, sql):
+def test_effective_ddl_is_undone_by_rollback(connection, other, sql):
     state = """
     SELECT name FROM sqlite_master UNION SELECT name FROM sqlite_temp_master
     UNION SELECT * FROM pragma_user_version"""
@@ -164,7 +164,7 @@ def test_changes_of_temporary_tables_are_kept(connection, other):
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_the_program_may_end_the_transaction_that_was_left_out(connection, other, end):
+def test_commit_or_rollback_is_accepted_once_after_no_op_ddl(connection, other, end):
     connection.execute(CREATE)
     connection.execute(end)
     with pytest.raises(OperationalError, match="no transaction is active"):
@@ -172,7 +172,7 @@ def test_the_program_may_end_the_transaction_that_was_left_out(connection, other
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_foreign_keys_stay_deferred(connection, other, order):
+def test_no_op_ddl_keeps_foreign_keys_deferred(connection, other, order):
     other.execute("CREATE TABLE child (a REFERENCES t (a))")
     for sql in (CREATE, "PRAGMA defer_foreign_keys = 1")[::order]:
         connection.execute(sql)
@@ -182,7 +182,7 @@ def test_foreign_keys_stay_deferred(connection, other, order):
     assert rows(other, "SELECT a FROM child") == [1]
 
 
-def test_a_connection_stays_read_only(connection, other):
+def test_no_op_ddl_keeps_query_only_on(connection, other):
     assert rows(connection) == []  # so that it knows the table
     connection.execute("PRAGMA query_only = ON")
     connection.execute(CREATE)
@@ -191,13 +191,13 @@ def test_a_connection_stays_read_only(connection, other):
             connection.execute(sql)
 
 
-def test_a_lock_that_the_program_asked_for_is_taken(connect, other):
+def test_no_op_ddl_takes_the_write_lock_with_begin_immediate(connect, other):
     connect(begin="immediate").execute(CREATE)
     with pytest.raises(Busy):
         other.execute("INSERT INTO t VALUES (1)")
 
 
-def test_another_program_makes_the_table_at_the_last_moment(connection, other, single, database):
+def test_losing_a_race_to_create_a_table_leaves_no_transaction(connection, other, single, database):
     def overtake(sql):
         if sql.startswith("BEGIN"):
             # A blocking connection, since the event loop may be the caller.
@@ -210,7 +210,7 @@ def test_another_program_makes_the_table_at_the_last_moment(connection, other, s
     assert_follows(connection, other)
 
 
-def test_copies_of_the_first_script_run_at_once(connect):
+def test_concurrent_create_if_not_exists_and_insert_all_succeed(connect):
     def run(connection):
         for _ in range(10):
             connection.execute(CREATE)
@@ -222,7 +222,7 @@ def test_copies_of_the_first_script_run_at_once(connect):
     assert rows(connect(), "SELECT count(*) FROM t") == [40]
 
 
-def test_ordinary_statements_cost_no_more_requests(connection, other, monkeypatch):
+def test_implicit_begin_needs_no_extra_request(connection, other, monkeypatch):
     session, sent = connection.executor.session, []
     call = type(session).call
 
@@ -303,7 +303,7 @@ def test_a_cancel_that_hits_the_check_for_a_rollback_loses_no_later_write(
     assert rows(other) == [2]
 
 
-def test_a_released_savepoint_that_has_only_read(connection, other):
+def test_released_read_only_savepoint_leaves_no_stale_snapshot(connection, other):
     for sql in ("SAVEPOINT a", "SAVEPOINT b", "SELECT * FROM t", "RELEASE b", "RELEASE a"):
         connection.execute(sql)
     assert_follows(connection, other)

@@ -37,7 +37,7 @@ def open_on(driver_connect, database):
 
 
 @each_way
-def test_reads_write_nothing_and_pass_a_writer(open_on, cluster, options, call):
+def test_reads_neither_write_to_the_log_nor_wait_for_a_writer(open_on, cluster, options, call):
     reader, writer = open_on(cluster, **options), open_on(cluster)
     writer.execute("BEGIN")
     writer.execute("UPDATE t SET v = 2")
@@ -73,7 +73,7 @@ def test_pragmas_know_a_table_that_another_connection_has_made(open_on, cluster,
 @each_way
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
-def test_no_answer_without_a_majority(driver_connect, patient_cluster, options, call, first):
+def test_read_fails_without_a_quorum(driver_connect, patient_cluster, options, call, first):
     reader = driver_connect(patient_cluster.addresses, "majority", timeout=1, **options)
     followers = set(range(3)) - {patient_cluster.leader_index()}
     try:
@@ -95,7 +95,7 @@ def mixed_cluster():
 
 @each_way
 @pytest.mark.slow
-def test_each_leader_gets_the_read_that_it_knows(open_on, mixed_cluster, options, call):
+def test_read_is_confirmed_by_a_write_only_on_a_plain_leader(open_on, mixed_cluster, options, call):
     """Another program's leader has no read index, so a write confirms the read there."""
 
     def writes():

@@ -109,7 +109,7 @@ def works_everywhere(cluster, user, password):
 # -- where a login works
 
 
-def test_a_connection(driver_connect, url, caplog):
+def test_logged_in_connection_works_and_never_shows_its_password(driver_connect, url, caplog):
     caplog.set_level("DEBUG", "dqlite_dbapi")
     with closing(driver_connect(url, autocommit=True)) as db, ThreadPoolExecutor() as threads:
         db.execute("CREATE TABLE t AS SELECT 7 AS a")
@@ -123,7 +123,7 @@ def test_a_connection(driver_connect, url, caplog):
         assert ODD not in f"{db!r} {db.options!r} {caplog.text}"
 
 
-def test_both_engines(secured, database):
+def test_sync_and_async_sqlalchemy_engines_log_in(secured, database):
     host, port = secured.addresses[0].split(":")
     url = sa.URL.create("dqlite", "odd", ODD, host, int(port), database)
 
@@ -151,7 +151,7 @@ def test_both_engines(secured, database):
 
 
 @pytest.mark.programs
-def test_alembic(url, tmp_path):
+def test_alembic_migrates_with_a_password_in_the_url(url, tmp_path):
     from alembic import command, config
 
     settings = config.Config(tmp_path / "alembic.ini")
@@ -167,7 +167,7 @@ def test_alembic(url, tmp_path):
         assert db.execute("SELECT * FROM alembic_version").fetchall() == [("first",)]
 
 
-def test_a_link_and_the_commands(url, tmp_path):
+def test_link_files_and_commands_log_in_without_showing_the_password(url, tmp_path):
     write_link(tmp_path / "app.db", url)
     with closing(dqlite_dbapi.sqlite3.connect(tmp_path / "app.db")) as db:
         db.executescript("CREATE TABLE t AS SELECT 7 AS a")
@@ -196,18 +196,18 @@ def test_a_coroutine_function_gives_the_password(secured, database):
     assert asyncio.run(select()) == [(7,)]
 
 
-def test_plain_scramp_logs_in(secured, monkeypatch):
+def test_login_works_with_unpatched_scramp(secured, monkeypatch):
     monkeypatch.setattr(login, "load_scram", lambda: scramp)
     assert [works_everywhere(secured, "odd", each) for each in (ODD, "wrong")] == [True, False]
 
 
-def test_spellings_of_a_password_that_unicode_takes_for_the_same(secured, name):
+def test_passwords_are_unicode_normalised(secured, name):
     with Client(secured.addresses, secret=SECRET) as client:
         client.add_user(name, "cafe\u0301\u00a0au lait, with\u00ad sugar")
     assert works_everywhere(secured, name, "caf\u00e9 au lait, with sugar")
 
 
-def test_a_secret_counts_beside_the_certificate_of_a_client(tmp_path):
+def test_secret_is_checked_even_with_a_client_certificate(tmp_path):
     certificates = Certificates(tmp_path)
     with LocalCluster(1, secret=SECRET, tls=certificates.member()) as cluster:
         with Client(cluster.addresses, secret=SECRET, **certificates.options()) as client:
@@ -219,7 +219,7 @@ def test_a_secret_counts_beside_the_certificate_of_a_client(tmp_path):
 # -- refusals
 
 
-def test_a_password_that_sqlalchemy_has_hidden(secured):
+def test_password_masked_by_sqlalchemy_gets_a_hint(secured):
     shown = str(sa.make_url(f"dqlite://hidden:password@{secured.addresses[0]}/db"))
     with pytest.raises(AuthenticationError) as caught:
         dqlite_dbapi.connect(shown, connect_timeout=1000)
@@ -227,7 +227,7 @@ def test_a_password_that_sqlalchemy_has_hidden(secured):
 
 
 @pytest.mark.parametrize("password", ["two\nlines", "\N{GRINNING FACE}"])
-def test_a_password_that_no_user_can_have(secured, password):
+def test_password_with_prohibited_characters_is_refused(secured, password):
     with pytest.raises(InterfaceError, match="characters that a login cannot have"):
         dqlite_dbapi.connect(secured.addresses, user="odd", password=password, connect_timeout=1000)
 
@@ -242,7 +242,7 @@ def test_a_wrong_login_is_not_retried(driver_connect, secured, database, options
     assert not isinstance(caught.value, NoLeader)
 
 
-def test_a_pool_and_a_command_raise_a_wrong_password(secured):
+def test_pool_and_cli_report_a_wrong_password(secured):
     url = f"dqlite://somebody:wrong@{secured.addresses[0]}/db"
     with dqlite_dbapi.ConnectionPool(url, min_size=1, timeout=1000) as pool:  # noqa: SIM117
         with pytest.raises(AuthenticationError):
@@ -251,7 +251,7 @@ def test_a_pool_and_a_command_raise_a_wrong_password(secured):
     assert (done.exit_code, "was refused" in done.stderr) == (1, True)
 
 
-def test_a_server_that_refuses_does_not_outvote_the_members(driver_connect, secured, database):
+def test_login_succeeds_although_one_listed_server_refuses_it(driver_connect, secured, database):
     def refuse(peer):
         peer.recv(login.MAX_MESSAGE)
         peer.sendall(login.pack("no challenge"))
@@ -287,7 +287,7 @@ def test_a_proxy_that_ends_tls_gets_no_password_and_no_request(driver_connect, s
     assert not any(word in "".join(messages) for word in (ODD, "payroll"))
 
 
-def test_an_open_member_gets_no_login_and_no_user(single):
+def test_member_without_a_secret_refuses_logins_and_new_users(single):
     with pytest.raises(NoLeader, match="TLS"):
         dqlite_dbapi.connect(single.addresses, user="odd", password=ODD, connect_timeout=3)
     with Client(single.addresses) as client:
@@ -299,7 +299,7 @@ def test_an_open_member_gets_no_login_and_no_user(single):
 # -- users
 
 
-def test_rights_are_given_changed_and_taken(operator, secured, name, database):
+def test_adding_changing_and_removing_a_user_takes_effect(operator, secured, name, database):
     password = operator.add_user(name, role="reader", databases=[database])
     assert User(name, "reader", (database,), False) in operator.users()
     assert works_everywhere(secured, name, password)
@@ -328,7 +328,7 @@ def test_rights_are_given_changed_and_taken(operator, secured, name, database):
     assert "dqlite-users" not in operator.databases()
 
 
-def test_a_pool_follows_a_rotation(secured, name, database, tmp_path):
+def test_pool_keeps_working_through_a_password_rotation(secured, name, database, tmp_path):
     file = tmp_path / "password"
     with ExitStack() as stack:
         operator = stack.enter_context(Client(secured.addresses, secret=SECRET))
@@ -355,7 +355,7 @@ def test_a_pool_follows_a_rotation(secured, name, database, tmp_path):
             assert db.execute("SELECT a FROM t").fetchall() == [(1,), (2,)]
 
 
-def test_what_a_change_of_users_refuses(operator):
+def test_invalid_user_changes_are_refused(operator):
     for kind, problem, call in (
         (IntegrityError, "exists already", lambda: operator.add_user("odd")),
         (InterfaceError, "cannot be the name", lambda: operator.add_user("dqlite-member")),
@@ -398,7 +398,9 @@ def test_a_change_whose_answer_is_lost_is_made_once(secured, name, monkeypatch):
     assert len(lost) >= 8
 
 
-def test_a_member_that_refuses_the_operator_is_named(secured, name, monkeypatch, caplog):
+def test_user_change_warns_of_a_member_that_refuses_the_operator(
+    secured, name, monkeypatch, caplog
+):
     greet, odd_one, cut = Client._greet, secured.addresses[2], set()
 
     def refuse_at_one(client, address, *rest):
@@ -420,7 +422,7 @@ def test_a_member_that_refuses_the_operator_is_named(secured, name, monkeypatch,
     assert "may not have received" not in caplog.text
 
 
-def test_a_member_of_an_older_release_is_named(secured, name, monkeypatch, caplog):
+def test_user_change_warns_of_members_of_an_older_release(secured, name, monkeypatch, caplog):
     read = users.profile.read
 
     def as_older(session):
@@ -432,7 +434,7 @@ def test_a_member_of_an_older_release_is_named(secured, name, monkeypatch, caplo
     assert caplog.text.count("it runs an older release") == len(secured.addresses)
 
 
-def test_the_command(secured, name, monkeypatch):
+def test_user_command_adds_rotates_changes_and_lists_users(secured, name, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", f"dqlite://{secured.addresses[0]}")
     monkeypatch.setenv("DQLITE_SECRET", SECRET)
 
@@ -464,7 +466,7 @@ def test_the_status_warns_until_the_cluster_is_secured(tmp_path):
         assert "half secured" not in "".join(client.health(30).warnings)
 
 
-def test_a_login_while_the_function_for_the_password_fails(secured, driver_connect):
+def test_login_reuses_the_last_password_if_its_function_fails(secured, driver_connect):
     function = [f"{ODD}\n"].pop
     for _ in range(2):
         connection = driver_connect(secured.addresses, user="odd", password=function)

@@ -66,7 +66,7 @@ def in_other_loop(request, loop_thread):
         yield ways.get(request.param, loop_thread.run)
 
 
-def test_a_transaction_goes_from_loop_to_loop(secured, database, in_other_loop):
+def test_transaction_continues_across_event_loops(secured, database, in_other_loop):
     connection = in_other_loop(begin_with_a_row(secured, database))
     for rows in range(2, 30):
         asyncio.run(connection.execute("INSERT INTO t VALUES (zeroblob(100))"))
@@ -78,7 +78,7 @@ def test_a_transaction_goes_from_loop_to_loop(secured, database, in_other_loop):
 
 
 @pytest.mark.parametrize("moves", [True, False])
-def test_a_blocked_loop_keeps_no_transaction_that_is_closed(secured, database, moves):
+def test_close_from_another_loop_rolls_back_while_the_first_is_blocked(secured, database, moves):
     async def close_and_write(connection):
         if moves:
             await count(connection)
@@ -103,7 +103,7 @@ def test_rows_are_fetched_in_the_next_loop(secured, database):
     asyncio.run(connection.close())
 
 
-def test_two_loops_at_the_same_time(single, database, loop_thread):
+def test_second_loop_is_refused_while_the_first_has_a_pending_result(single, database, loop_thread):
     connection = loop_thread.run(begin_with_a_row(single, database))
     cursor = loop_thread.run(connection.execute(MANY_ROWS))
     with pytest.raises(InterfaceError, match="while the event loop"):
@@ -114,7 +114,7 @@ def test_two_loops_at_the_same_time(single, database, loop_thread):
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_a_transaction_that_cannot_go_along_names_the_loops(single, database, step):
+def test_transaction_lost_between_incompatible_loops_names_the_loop(single, database, step):
     with closing(Watchless()) as watchless, closing(asyncio.new_event_loop()) as plain:
         first, second = [watchless.run_until_complete, plain.run_until_complete][::step]
         connection = first(begin_with_a_row(single, database))
@@ -151,7 +151,7 @@ def test_a_probe_for_another_leader_ends_with_the_answer(single, database, monke
     assert looks
 
 
-def test_a_loop_that_does_not_watch_sockets(single, database):
+def test_driver_works_on_a_loop_without_add_reader(single, database):
     async def use():
         async with connect(single.addresses, database) as connection:
             await connection.execute("CREATE TABLE t (a)")
@@ -181,7 +181,9 @@ def test_threads_get_their_own_rows_or_an_error(single, database, loop_thread):
     assert rows == [(number,) for number in range(300)]
 
 
-def test_a_forgotten_connection_that_has_moved_keeps_no_lock(single, database, in_other_loop):
+def test_collected_connection_releases_its_lock_after_changing_loops(
+    single, database, in_other_loop
+):
     asyncio.run(count(connection := in_other_loop(begin_with_a_row(single, database))))
     del connection
     gc.collect()

@@ -15,14 +15,14 @@ import dqlite_node.data.offline.recovery  # noqa: F401 - so that `_kinds` finds 
 pytestmark = pytest.mark.versions
 
 
-def test_globals():
+def test_module_has_the_pep_249_globals():
     assert dqlite_dbapi.apilevel == "2.0"
     assert dqlite_dbapi.threadsafety == 2
     assert dqlite_dbapi.paramstyle == "qmark"
     assert dqlite_dbapi.sqlite_version_info >= (3, 40)
 
 
-def test_the_error_tree_is_pep_249_s():
+def test_exception_hierarchy_follows_pep_249():
     d = dqlite_dbapi
     assert issubclass(d.Warning, Exception)
     assert issubclass(d.InterfaceError, d.Error)
@@ -48,7 +48,7 @@ def test_errors_survive_pickling(kind):
     assert (type(copy), str(copy), vars(copy)) == (kind, str(error), vars(error))
 
 
-def test_an_import_loads_little():
+def test_import_loads_no_heavy_modules():
     check = "import sys, dqlite_dbapi; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", check], capture_output=True, text=True, check=True)
     assert not {"asyncio", "ssl", "sqlalchemy", "cffi"} & set(done.stdout.split())

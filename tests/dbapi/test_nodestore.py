@@ -45,7 +45,7 @@ def test_a_slow_member_is_asked_last_until_it_leads():
     assert store.candidates() == ("a:1", "b:1", "c:1")
 
 
-def test_members_that_were_listed_are_fresh_while_their_leader_is():
+def test_member_list_is_fresh_until_its_leader_is_forgotten():
     store = MemoryNodeStore(("a:1",))
     assert not store.is_fresh
     store.learn(leader("a:1"))
@@ -65,7 +65,7 @@ def test_stores_are_shared_by_address_and_file(tmp_path):
     assert shared_store(("shared:1",), uses_tls=True) is not shared_store(("shared:1",))
 
 
-def test_the_file_is_read_and_kept(tmp_path):
+def test_store_file_is_read_and_updated(tmp_path):
     path = tmp_path / "cluster.yaml"
     path.write_text("- ID: 7\n  Address: b:1\n  Role: 0\n", encoding="utf-8")
     store = FileNodeStore(str(path), ())
@@ -96,18 +96,20 @@ def test_a_damaged_file_is_an_error_that_names_it(tmp_path, text):
     assert str(path) in str(caught.value)
 
 
-def test_neither_file_nor_address_is_an_error(tmp_path):
+def test_store_without_a_file_or_an_address_is_refused(tmp_path):
     with pytest.raises(InterfaceError):
         FileNodeStore(str(tmp_path / "none.yaml"), ())
 
 
-def test_a_file_that_cannot_be_written_harms_nothing(tmp_path):
+def test_store_works_when_its_file_cannot_be_written(tmp_path):
     store = FileNodeStore(str(tmp_path / "no" / "folder.yaml"), ("a:1",))
     store.learn(leader("b:1", ("b:1", 0)))
     assert store.candidates() == ("b:1", "a:1")
 
 
-def test_a_connection_learns_into_the_file(driver_connect, cluster, database, tmp_path):
+def test_connection_saves_discovered_members_to_the_file(
+    driver_connect, cluster, database, tmp_path
+):
     path = tmp_path / "cluster.yaml"
     driver_connect(cluster.addresses[:1], database, node_store=path).close()
     rows = yaml.safe_load(path.read_text(encoding="utf-8"))

@@ -22,7 +22,7 @@ ODD = "p@ss:/w?o#r%d +,&=ü"
 OLD, NEW = "o" * 32, "n" * 32
 
 
-def test_user_and_password_in_a_url():
+def test_user_and_password_are_parsed_from_a_url():
     options = parse_options(f"dqlite://ann:{quote(ODD, safe='')}@h1:1,h2:2/db?timeout=3")
     assert (options.user, options.password) == ("ann", ODD)
     assert (options.addresses, options.database, options.timeout) == (("h1:1", "h2:2"), "db", 3)
@@ -39,7 +39,7 @@ def test_keywords_replace_the_login_of_a_url():
     assert parse_options("dqlite://h/?secret_file=s", user="ann", password="p").secret_file is None
 
 
-def test_the_environment_gives_what_is_missing(monkeypatch):
+def test_missing_credentials_come_from_the_environment(monkeypatch):
     monkeypatch.setenv("DQLITE_PASSWORD", "of-environment")
     monkeypatch.setenv("DQLITE_SECRET_FILE", "/secret")
     found = parse_options("dqlite://ann@h/db")
@@ -105,11 +105,11 @@ def test_errors_name_the_problem_and_not_the_password(url, problem):
         ("dqlite:///db?address=@name", None),
     ],
 )  # fmt: skip
-def test_shown_url(url, shown):
+def test_displayed_url_masks_passwords(url, shown):
     assert shown_url(url) == (shown or url)
 
 
-def test_files_are_read_again_and_may_be_empty_for_a_moment(tmp_path):
+def test_password_file_is_reread_and_ignored_while_empty(tmp_path):
     file = tmp_path / "password"
     file.write_text(" first \r\n")
     credentials = Credentials(parse_options("h:1", user="ann", password_file=file))
@@ -132,14 +132,16 @@ def test_the_first_secret_is_used(tmp_path):
 
 
 @pytest.mark.parametrize("options", [{"ssl": True}, {"tls_server_name": "h"}])
-def test_the_line_open_does_not_switch_off_tls_that_was_asked_for(options):
+def test_open_marker_in_a_secret_does_not_disable_explicit_tls(options):
     assert not from_options(parse_options("h:1", secret=f"open {NEW}", **options)).is_off
 
 
 @pytest.mark.parametrize(
     ("function", "problem"), [(lambda: None, "returned NoneType"), (lambda: 1 / 0, "ZeroDivision")]
 )
-def test_a_function_that_gives_no_password(driver_connect, function, problem):
+def test_password_function_that_fails_or_returns_none_is_an_error(
+    driver_connect, function, problem
+):
     with pytest.raises(InterfaceError, match=problem):
         driver_connect("@nobody-listens", user="ann", password=function)
 
@@ -174,7 +176,7 @@ def test_a_line_end_after_a_password_is_ignored(monkeypatch):
         (f"{NEW} #{OLD}", (NEW, f"#{OLD}")),
     ],
 )
-def test_comments_among_secrets(text, found):
+def test_comments_among_secrets_are_ignored(text, found):
     assert Secrets(text).read() == found
 
 
@@ -186,7 +188,7 @@ def test_comments_among_secrets(text, found):
         (f"{OLD}\nrest==", "line 2 of the secret has fewer"),
     ],
 )
-def test_unusable_secrets(text, problem):
+def test_invalid_secrets_are_refused_without_being_shown(text, problem):
     with pytest.raises(InterfaceError) as caught:
         Secrets(text).read()
     assert problem in str(caught.value)
@@ -194,12 +196,12 @@ def test_unusable_secrets(text, problem):
 
 
 @pytest.mark.parametrize("password", ["\u00ad" * 16, f"{OLD}\u32ff", f"{OLD}\u20b9"])
-def test_new_passwords_are_checked_as_a_login_sees_them(password):
+def test_new_passwords_are_validated_after_normalisation(password):
     with pytest.raises(InterfaceError, match="characters"):
         users.addition("ann", users.new_password(password), "client", None)
 
 
-def test_a_rotation_derives_with_the_iterations_of_the_row():
+def test_rotation_keeps_the_stored_iteration_count():
     row = users.Row("ann", "client", "[]", "00" * 16, 5000, "", None)
     row = users.rotation("ann", NEW, keep_old=False)(row, False)
     _, *keys, count = scramp.ScramMechanism().make_auth_info(NEW, 5000, bytes(16))
@@ -213,7 +215,7 @@ def test_an_extension_in_the_challenge_is_ignored():
     assert ",p=" in login.unpack(flow.send(login.pack(challenge)))
 
 
-def test_connections_share_a_context(trusted):
+def test_connections_share_an_ssl_context(trusted):
     for options in (trusted.options, {"user": "ann", "password": "p"}):
         first, second = (from_options(parse_options("h:1", **options)) for _ in range(2))
         assert first.context is second.context
@@ -236,7 +238,7 @@ def test_a_key_is_derived_once(monkeypatch):
         "def hi(*given): return bytes(32)",  # or another result
     ],
 )
-def test_a_scramp_with_other_internals_is_used_as_it_is(monkeypatch, tmp_path, source):
+def test_scramp_with_unknown_internals_is_used_unpatched(monkeypatch, tmp_path, source):
     original = Path(scramp.core.__file__).read_text(encoding="utf-8")
     without = "globals().pop('hi', None); globals().pop('_make_salted_password', None)"
     (tmp_path / "core.py").write_text(f"{original}\n{without}\n{source}\n", encoding="utf-8")

@@ -43,7 +43,7 @@ def test_a_large_transaction_keeps_what_it_did_not_roll_back(members, database):
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
 
 
-def test_a_plain_member_takes_over_what_ours_has_committed(database):
+def test_plain_member_has_all_rows_after_taking_over_leadership(database):
     with (
         beside_plain() as cluster,
         closing(connect(cluster.addresses, database, autocommit=True)) as connection,
@@ -56,7 +56,7 @@ def test_a_plain_member_takes_over_what_ours_has_committed(database):
         assert connection.server.address == cluster.addresses[1]
 
 
-def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(members, database):
+def test_statement_that_uses_an_overridden_function_is_refused(members, database):
     with closing(connect(members, database, autocommit=True)) as connection:
         connection.create_function("log", 1, math.log)
         connection.executescript("CREATE TABLE log_entry (a); INSERT INTO log_entry VALUES (1)")
@@ -73,7 +73,7 @@ def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(members,
             connection.execute("SELECT * FROM v")
 
 
-def test_a_table_or_a_text_with_the_name_of_such_a_function(members, database):
+def test_table_or_literal_named_like_an_overridden_function_is_allowed(members, database):
     for _ in range(2):  # the second connection finds them in the schema
         with closing(connect(members, database, autocommit=True)) as connection:
             connection.create_function("log", 1, math.log)

@@ -31,7 +31,7 @@ def reader(driver_connect, cluster, database):
     connection.close()
 
 
-def test_what_was_found_once_is_found_again(reader):
+def test_stale_read_sees_the_rows_of_an_earlier_session_read(reader):
     for consistency in ("session", "stale"):
         cursor = reader.execute("SELECT count(*) FROM t", consistency=consistency)
         assert cursor.fetchone() == (200,)
@@ -42,7 +42,7 @@ def test_what_was_found_once_is_found_again(reader):
         reader.execute("SELECT 1", consistency="wishful")
 
 
-def test_a_read_of_a_copy_is_traced_and_logged(driver_connect, cluster, database, reader, caplog):
+def test_replica_read_is_traced_and_logged(driver_connect, cluster, database, reader, caplog):
     traced = []
     connection = driver_connect(cluster.addresses, database, staleness=math.inf, slow_query=0)
     connection.set_trace_callback(traced.append)
@@ -70,7 +70,7 @@ def wait_until_ages_are_known(cluster):
         wait_until(lambda: None not in [client.inspect(each).age for each in cluster.addresses])
 
 
-def test_what_only_this_connection_has(cluster, reader):
+def test_reads_see_the_connections_own_counters_and_temp_tables(cluster, reader):
     wait_until_ages_are_known(cluster)
     reader.execute("INSERT INTO t (a) VALUES (1000)")
     found = reader.execute("SELECT changes(), last_insert_rowid(), total_changes() > 200")
@@ -82,7 +82,7 @@ def test_what_only_this_connection_has(cluster, reader):
             assert found.fetchone() == (0,)
 
 
-def test_long_statements_and_large_results(reader):
+def test_long_queries_and_large_results_are_correct(reader):
     found = reader.execute(LONG, consistency="session").fetchone()
     assert found == reader.execute(LONG).fetchone() == (sum(range(200)) * 200 * 50,)
     text = reader.execute("SELECT printf('%2000000d', max(a)) FROM t").fetchone()[0]
@@ -132,7 +132,7 @@ def test_a_long_read_runs_at_a_follower(cluster, reader):
     assert len(many.fetchall()) == 200_000
 
 
-def test_declared_types(driver_connect, cluster, reader, database):
+def test_replica_reads_convert_declared_types(driver_connect, cluster, reader, database):
     reader.execute("SELECT 1 FROM t", consistency="session").fetchone()
     connection = driver_connect(
         cluster.addresses, database,
@@ -144,7 +144,7 @@ def test_declared_types(driver_connect, cluster, reader, database):
     connection.close()
 
 
-def test_a_frozen_member_costs_a_second(driver_connect, victims, database):
+def test_session_read_succeeds_while_a_follower_is_frozen(driver_connect, victims, database):
     connection = driver_connect(victims.addresses, database, autocommit=True)
     connection.execute("CREATE TABLE t (a)")
     read = partial(connection.execute, "SELECT count(*) FROM t", consistency="session")
@@ -158,7 +158,9 @@ def test_a_frozen_member_costs_a_second(driver_connect, victims, database):
 
 
 @pytest.mark.release
-def test_members_are_lost(driver_connect, victims, database):
+def test_stale_reads_survive_lost_members_within_the_staleness_limit(
+    driver_connect, victims, database
+):
     """Reads go on with another member; and without a majority for as long as they may be old."""
     connection = driver_connect(victims.addresses, database, autocommit=True)
     connection.execute("CREATE TABLE t (a)")

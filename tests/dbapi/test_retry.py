@@ -83,7 +83,9 @@ def left_by(connection):
     ids=lambda value: "-".join(value) if isinstance(value, list) else "",
 )
 @pytest.mark.usefixtures("only_tokens")
-def test_a_lost_answer_is_settled(driver, connection, spoiled, proxy, mishaps, runs, left):
+def test_lost_commit_is_resolved_by_token_and_applied_once(
+    driver, connection, spoiled, proxy, mishaps, runs, left
+):
     proxy.mishaps[:] = mishaps
     calls = []
     result = driver.run(spoiled, lambda db: calls.append(insert(db)) or calls[-1])
@@ -106,7 +108,7 @@ def test_a_lost_answer_is_settled(driver, connection, spoiled, proxy, mishaps, r
     ids=str,
 )
 @pytest.mark.usefixtures("only_tokens")
-def test_settling_does_not_depend_on_the_connections_settings(
+def test_lost_commit_is_resolved_under_any_connection_settings(
     driver, connection, connect, proxy, options
 ):
     spoiled = connect([proxy.address], **options)
@@ -117,7 +119,7 @@ def test_settling_does_not_depend_on_the_connections_settings(
 
 @pytest.mark.parametrize("failover", ["outcome", "raise"])
 @pytest.mark.parametrize(("mishap", "runs"), [("answer", 1), ("request", 2), ("one-sided", 2)])
-def test_a_receipt_needs_no_blocking_row(
+def test_lost_commit_is_resolved_by_receipt_without_an_extra_token_row(
     driver, connection, connect, proxy, failover, mishap, runs
 ):
     proxy.mishaps[:] = [mishap]
@@ -128,7 +130,7 @@ def test_a_receipt_needs_no_blocking_row(
 
 @pytest.mark.parametrize("earlier", ["commit", "rollback"])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_asking_leaves_an_open_transaction_alone(driver, connection, earlier, end):
+def test_was_applied_is_refused_in_an_open_write_transaction(driver, connection, earlier, end):
     token = driver.begin(connection)
     getattr(connection, earlier)()
     insert(connection)
@@ -139,7 +141,7 @@ def test_asking_leaves_an_open_transaction_alone(driver, connection, earlier, en
     assert driver.was_applied(connection, token) is (earlier == "commit")
 
 
-def test_asking_ends_a_transaction_that_has_only_read(driver, connection, connect):
+def test_was_applied_is_allowed_in_a_transaction_that_has_only_read(driver, connection, connect):
     token = driver.begin(connection)
     connection.commit()
     reader = connect(begin="immediate")
@@ -148,7 +150,7 @@ def test_asking_ends_a_transaction_that_has_only_read(driver, connection, connec
     assert driver.was_applied(reader, token) is True
 
 
-def test_asking_ends_a_lost_transaction_only_for_its_own_token(driver, spoiled, proxy):
+def test_was_applied_in_a_lost_transaction_accepts_only_its_own_token(driver, spoiled, proxy):
     earlier = driver.begin(spoiled)
     spoiled.commit()
     own = driver.begin(spoiled)
@@ -161,7 +163,7 @@ def test_asking_ends_a_lost_transaction_only_for_its_own_token(driver, spoiled, 
 
 
 @pytest.mark.parametrize(("mishap", "was_applied"), [("answer", True), ("request", False)])
-def test_without_a_leader_the_token_says_it_later(
+def test_commit_unknown_during_an_outage_is_resolved_later_by_token(
     driver, connection, connect, proxy, mishap, was_applied
 ):
     spoiled = connect([proxy.address])
@@ -179,7 +181,7 @@ def test_without_a_leader_the_token_says_it_later(
     assert count(connection) == was_applied
 
 
-def test_asking_without_a_connection_leaves_the_outcome_unknown(
+def test_was_applied_raises_commit_unknown_if_it_cannot_connect(
     driver, connection, single, database
 ):
     token = driver.begin(connection)
@@ -198,7 +200,7 @@ def test_asking_without_a_connection_leaves_the_outcome_unknown(
     assert driver.was_applied(open_late, token, deadline=600)
 
 
-def test_opting_out_leaves_an_unknown_outcome_to_the_caller(driver, connection, connect, proxy):
+def test_commit_unknown_is_raised_without_exactly_once(driver, connection, connect, proxy):
     spoiled = connect([proxy.address], failover="raise")
     proxy.mishaps[:] = ["answer"]
     with pytest.raises(CommitUnknown) as caught:
@@ -220,7 +222,7 @@ def test_a_cancel_during_commit_is_not_followed_by_another_attempt(
 
 
 @pytest.mark.parametrize("driver", ["sync"], indirect=True)
-def test_ctrl_c_during_commit(driver, connection, spoiled, proxy):
+def test_ctrl_c_during_commit_provides_the_token(driver, connection, spoiled, proxy):
     main = threading.main_thread().ident
     proxy.mishaps[:] = [lambda: signal.pthread_kill(main, signal.SIGINT)]
     with pytest.raises(KeyboardInterrupt) as caught:
@@ -233,7 +235,7 @@ def test_ctrl_c_during_commit(driver, connection, spoiled, proxy):
 
 
 @pytest.mark.parametrize("error", [ValueError, IntegrityError, CommitUnknown])
-def test_other_errors_roll_back_and_are_raised_at_once(driver, connection, error):
+def test_non_retryable_errors_roll_back_and_are_raised_at_once(driver, connection, error):
     def failing(db):
         insert(db)
         raise error("no")
@@ -244,7 +246,7 @@ def test_other_errors_roll_back_and_are_raised_at_once(driver, connection, error
     assert driver.run(connection, insert) == 1
 
 
-def test_another_writer_is_waited_for(driver, connection, connect):
+def test_busy_database_is_retried(driver, connection, connect):
     waiting = connect(busy_timeout=0.01)
     connection.execute("BEGIN IMMEDIATE")
     told = []
@@ -258,7 +260,7 @@ def test_another_writer_is_waited_for(driver, connection, connect):
     assert told[:2] == [(Busy, 1), (Busy, 2)]
 
 
-def test_a_stale_snapshot_is_read_again(driver, connection, connect):
+def test_stale_snapshot_is_retried(driver, connection, connect):
     other = connect(autocommit=True)
     seen = []
 
@@ -303,7 +305,7 @@ def test_a_function_must_not_end_the_transaction(driver, connection, end, kept):
     assert (count(connection), connection.in_transaction) == (kept, False)
 
 
-def test_savepoints_are_fine(driver, connection):
+def test_function_may_use_savepoints(driver, connection):
     def function(db):
         insert(db)
         for ending in ("RELEASE s", "ROLLBACK TO s"):
@@ -315,7 +317,7 @@ def test_savepoints_are_fine(driver, connection):
     assert count(connection) == 2
 
 
-def test_a_transaction_that_is_open_already_is_left_alone(driver, connection):
+def test_run_transaction_refuses_and_preserves_an_open_transaction(driver, connection):
     insert(connection)
     with pytest.raises(ProgrammingError):
         driver.run(connection, insert)
@@ -333,7 +335,7 @@ def test_a_transaction_inside_another_is_refused(driver, connection):
 # --- sources, and what the token leaves alone -----------------------------------------------------
 
 
-def test_an_iterator_that_the_first_attempt_has_used_up(driver, connection):
+def test_retry_with_an_exhausted_iterator_is_refused(driver, connection):
     rows = ((str(number),) for number in range(50))
     attempts = []
 
@@ -355,7 +357,7 @@ def test_each_attempt_checks_out_a_connection(driver, connection, spoiled, proxy
     assert (pool.lent, pool.returned) == (2, 2)
 
 
-def test_a_callable_opens_a_connection_for_each_attempt(driver, connection, single, database):
+def test_connection_from_a_factory_is_closed_after_use(driver, connection, single, database):
     opened = []
 
     def function(db):
@@ -374,12 +376,12 @@ class LendsSomethingElse:
 
 
 @pytest.mark.parametrize("source", [None, 1, "127.0.0.1:9001", object(), LendsSomethingElse()])
-def test_anything_else_is_no_source(driver, source):
+def test_invalid_connection_source_is_refused(driver, source):
     with pytest.raises(dqlite_dbapi.InterfaceError):
         driver.run(source, insert)
 
 
-def test_clients_that_need_the_table_at_the_same_time(driver, connection, connect):
+def test_clients_can_create_the_token_table_concurrently(driver, connection, connect):
     connections = [connect() for _ in range(4)]
     start = threading.Barrier(4)
 
@@ -392,7 +394,7 @@ def test_clients_that_need_the_table_at_the_same_time(driver, connection, connec
     assert left_by(connection) == (4, 0)
 
 
-def test_the_token_does_not_show(driver, connection):
+def test_token_affects_neither_last_rowid_nor_total_changes(driver, connection):
     connection.execute("INSERT INTO t (id) VALUES (41)")
     connection.commit()
     before = connection.total_changes
@@ -407,7 +409,7 @@ def test_the_token_does_not_show(driver, connection):
     assert connection.execute("SELECT value FROM t WHERE id = 42").fetchone() == (41,)
 
 
-def test_a_temporary_table_of_the_same_name_is_not_taken_for_it(driver, connection):
+def test_temp_table_does_not_shadow_the_token_table(driver, connection):
     connection.execute("CREATE TEMP TABLE dqlite_transactions (a)")
     connection.commit()
     driver.run(connection, insert)
@@ -416,7 +418,7 @@ def test_a_temporary_table_of_the_same_name_is_not_taken_for_it(driver, connecti
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_a_connection_that_may_not_write(driver, connection, exactly_once):
+def test_read_only_connection_needs_exactly_once_off(driver, connection, exactly_once):
     connection.execute("PRAGMA query_only = 1")
     if exactly_once:
         with pytest.raises(dqlite_dbapi.OperationalError) as caught:
@@ -429,7 +431,7 @@ def test_a_connection_that_may_not_write(driver, connection, exactly_once):
 # --- asyncio only ---------------------------------------------------------------------------------
 
 
-def test_a_task_that_is_cancelled_during_commit(single, database, proxy):
+def test_task_cancelled_during_commit_provides_the_token(single, database, proxy):
     async def insert_async(db):
         await db.execute("INSERT INTO t (value) VALUES ('x')")
 

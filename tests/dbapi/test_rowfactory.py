@@ -52,18 +52,18 @@ def fetch(request, library):
 
 
 class TestRow:
-    def test_by_index_and_slice(self, fetch):
+    def test_row_supports_indexes_and_slices(self, fetch):
         row = fetch("SELECT 1 AS a, 2 AS b, 3 AS c")
         assert [row[0], row[-1], row[1], row[-3], row[True]] == [1, 3, 2, 1, 2]
         ends = [None, *range(-2, 6)]
         for part in starmap(slice, product(ends, ends, [None, 2, -1, -2])):
             assert row[part] == (1, 2, 3)[part]
 
-    def test_by_name_in_any_case(self, fetch):
+    def test_row_lookup_by_name_ignores_case(self, fetch):
         row = fetch("SELECT 1 AS a_1, 2 AS B, 3 AS 'ÿ'")
         assert [row["a_1"], row["A_1"], row["b"], row["B"], row["ÿ"]] == [1, 1, 2, 2, 3]
 
-    def test_the_first_of_equal_names_is_meant(self, fetch):
+    def test_duplicate_name_returns_the_first_column(self, fetch):
         assert fetch("SELECT 1 AS a, 2 AS A, 3 AS a")["a"] == 1
 
     @pytest.mark.parametrize(
@@ -73,11 +73,11 @@ class TestRow:
             *(3, -4, 2**100, 2**1000, 1.0, 1j, None),
         ],
     )
-    def test_other_keys_are_index_errors(self, fetch, key):
+    def test_unknown_keys_raise_index_error(self, fetch, key):
         with pytest.raises(IndexError):
             fetch("SELECT 1 AS a, 2 AS 'ÿ', 3 AS a_1")[key]
 
-    def test_as_a_sequence(self, fetch):
+    def test_row_is_a_sequence_with_keys(self, fetch):
         row = fetch("SELECT 1 AS a, 'x' AS b, NULL AS c")
         assert isinstance(row, Sequence)
         assert (len(row), tuple(row), list(reversed(row))) == (3, (1, "x", None), [None, "x", 1])
@@ -87,7 +87,7 @@ class TestRow:
         assert row.keys() == ["a", "b", "c"]
         assert dict(row) == {"a": 1, "b": "x", "c": None}
 
-    def test_equality_and_hash(self, fetch):
+    def test_rows_are_equal_by_names_and_values_and_hashable(self, fetch):
         row, same = fetch("SELECT 1 AS a, 2 AS b"), fetch("SELECT 1 AS a, 2 AS b")
         assert row == same
         assert hash(row) == hash(same)
@@ -103,17 +103,17 @@ class TestRow:
         shown = repr(Row.maker(("id", "name"))((7, "x")))
         assert all(part in shown for part in ("id", "7", "name", "'x'"))
 
-    def test_copies_and_pickles(self):
+    def test_row_can_be_copied_and_pickled(self):
         row = Row.maker(("id", "name"))((7, "x"))
         for other in (copy.copy(row), copy.deepcopy(row), pickle.loads(pickle.dumps(row))):  # noqa: S301
             assert other == row
             assert other["NAME"] == "x"
 
-    def test_rows_carry_no_dict(self):
+    def test_row_refuses_new_attributes(self):
         with pytest.raises(AttributeError):
             Row.maker(("a",))((1,)).other = 1
 
-    def test_no_columns(self):
+    def test_row_without_columns_is_empty(self):
         row = Row.maker(())(())
         assert (len(row), row.keys()) == (0, [])
 
@@ -168,7 +168,7 @@ QUERY = "SELECT 1 AS x, 2 AS y"
 
 
 @pytest.mark.parametrize(("factory", "row"), FACTORIES)
-def test_a_factory_serves_both_libraries(library, factory, row):
+def test_row_factories_work_with_sqlite3_and_with_the_driver(library, factory, row):
     library.row_factory = factory
     assert library.execute(QUERY).fetchone() == row
     library.row_factory = None
@@ -178,17 +178,17 @@ def test_a_factory_serves_both_libraries(library, factory, row):
 
 
 @pytest.mark.parametrize("factory", [None, tuple_row])
-def test_plain_tuples_need_no_maker(library, factory):
+def test_tuple_rows_need_no_conversion(library, factory):
     assert make_maker(factory, library.cursor(), ("x",)) is None
 
 
-def test_a_factory_of_names_is_asked_once_for_a_result():
+def test_factory_with_a_maker_method_gets_the_column_names():
     maker = make_maker(Summing(), None, ("a", "b"))
     assert [maker((1, 2)), maker((3, 4))] == [(2, 3), (2, 7)]
 
 
 @pytest.mark.parametrize(("factory", "values"), [(Shouting, ["A", "B"]), (Plain, ["a", "b"])])
-def test_subclasses_of_row(library, factory, values):
+def test_row_subclasses_work_as_factories(library, factory, values):
     cursor = library.execute("SELECT 1 AS x, 2 AS y")
     row = make_maker(factory, cursor, ("x", "y"))(("a", "b"))
     assert type(row) is factory
@@ -196,13 +196,13 @@ def test_subclasses_of_row(library, factory, values):
     assert row["Y"] == values[1]
 
 
-def test_sqlite3_s_row_is_replaced_by_ours(library):
+def test_sqlite3_row_as_a_factory_gives_the_drivers_row(library):
     row = make_maker(sqlite3.Row, library.execute(QUERY), ("x", "y"))((1, 2))
     assert isinstance(row, Row)
     assert row["X"] == 1
 
 
-def test_a_maker_does_not_keep_the_cursor(library):
+def test_row_maker_does_not_keep_the_cursor_alive(library):
     class Watched(sqlite3.Cursor):
         gone = False
 
@@ -230,11 +230,11 @@ def test_a_maker_does_not_keep_the_cursor(library):
         ("a b", "a_b"),
     ],
 )
-def test_field_names_of_named_tuples(name, field):
+def test_column_names_become_valid_namedtuple_fields(name, field):
     assert namedtuple_row.maker((name,))((5,))._fields == (field,)
 
 
-def test_named_tuples_tell_equal_names_apart():
+def test_namedtuple_rows_allow_duplicate_column_names():
     row = namedtuple_row.maker(("id", "id", "name"))((1, 2, "x"))
     assert (row.id, row[1], row.name) == (1, 2, "x")
     assert type(namedtuple_row.maker(("id", "id", "name"))((3, 4, "y"))) is type(row)
@@ -249,20 +249,20 @@ def test_named_tuples_tell_equal_names_apart():
         (Loose, ("other",), "x"),
     ],
 )
-def test_columns_that_a_class_cannot_take_are_named(cls, names, named):
+def test_class_row_error_names_the_mismatched_column(cls, names, named):
     with pytest.raises(ProgrammingError) as caught:
         class_row(cls).maker(names)
     assert repr(named) in str(caught.value)
 
 
-def test_classes_take_what_they_can():
+def test_class_row_supports_defaults_and_extra_keywords():
     assert class_row(Point).maker(("x",))((5,)) == Point(5)
     assert class_row(Loose).maker(("x", "z"))((1, 2)).others == {"z": 2}
     assert class_row(dict).maker(("x", "z"))((1, 2)) == {"x": 1, "z": 2}
 
 
 @pytest.mark.parametrize("wrong", [int, Point(1), Loose])
-def test_dataclass_row_takes_dataclasses(wrong):
+def test_dataclass_row_refuses_anything_but_a_dataclass(wrong):
     with pytest.raises(TypeError):
         dataclass_row(wrong)
 
@@ -274,7 +274,7 @@ def test_dataclass_row_takes_dataclasses(wrong):
     ("factory", "row"),
     [*FACTORIES[:-1], (None, (1, 2)), (sqlite3.Row, Row.maker(("x", "y"))((1, 2)))],
 )
-def test_a_factory_as_an_option_or_an_attribute(connect, factory, row):
+def test_factory_can_be_set_as_an_option_or_an_attribute(connect, factory, row):
     connection = connect()
     own = connection.cursor()
     own.row_factory = connection.row_factory = factory
@@ -295,7 +295,7 @@ def test_a_factory_can_be_set_later(connection):
     assert cursor.execute(QUERY).fetchone() == {"x": 1, "y": 2}
 
 
-def test_a_factory_of_one_cursor(connect):
+def test_cursor_factory_overrides_only_that_cursor(connect):
     connection = connect(row_factory=scalar_row)
     cursor = connection.cursor(row_factory=dict_row)
     assert cursor.execute(QUERY).fetchone() == {"x": 1, "y": 2}
@@ -322,7 +322,7 @@ def test_a_cursor_keeps_the_factory_it_was_made_with(connection):
     assert connection.execute("SELECT 1 AS a").fetchone() == {"a": 1}
 
 
-def test_a_factory_that_fails(connection):
+def test_factory_error_is_raised_by_fetch(connection):
     connection.row_factory = lambda cursor, row: 1 // 0
     cursor = connection.execute("SELECT 1")
     with pytest.raises(ZeroDivisionError):
@@ -341,7 +341,7 @@ def test_a_factory_that_fails(connection):
         (lambda data: str(data, "ascii", "ignore"), "sterreich"),
     ],
 )
-def test_text_factory(connection, factory, expected):
+def test_text_factory_converts_only_text_values(connection, factory, expected):
     assert connection.text_factory is str
     connection.text_factory = factory
     (text, blob, number, null) = connection.execute("SELECT ?, x'00', 1, NULL", (TEXT,)).fetchone()

@@ -112,7 +112,7 @@ def test_a_password_function_may_outlast_the_time_limit(options, driver_connect,
     assert deadline > time.monotonic() + 1000
 
 
-def test_tasks_hold_up_neither_a_blocking_call_nor_others_when_cancelled(options):
+def test_connecting_tasks_block_no_other_connect_even_when_cancelled(options):
     async def connect():
         await (await dqlite_dbapi.aio.connect(**options)).close()
 
@@ -178,14 +178,14 @@ print(len(rows))
 
 
 @pytest.mark.parametrize("kind", ["fork", pytest.param("gevent", marks=pytest.mark.programs)])
-def test_one_searches_after_ctrl_c_and_a_child_does_not_wait_for_it(options, kind):
+def test_shared_search_survives_ctrl_c_and_fork(options, kind):
     line = [sys.executable, "-c", PROGRAM.format(options=options), kind]
     done = subprocess.run(line, capture_output=True, text=True, timeout=90, check=False)
     assert done.stdout.split() == ["1", "8"], done.stderr
 
 
 @pytest.mark.parametrize("way", ["threads", "tasks"])
-def test_logins_that_wait_for_their_own_process_hold_up_no_others(options, way, monkeypatch):
+def test_logins_delayed_by_the_client_do_not_block_others(options, way, monkeypatch):
     """Each login pauses after the handshake, as in a busy program, until all have got that far."""
     count, paused = 20, []
     dqlite_dbapi.connect(**options).close()
@@ -217,7 +217,7 @@ def test_logins_that_wait_for_their_own_process_hold_up_no_others(options, way, 
     assert len(paused) >= count
 
 
-def test_logins_that_wait_for_the_member_hold_up_the_others(
+def test_login_concurrency_does_not_grow_while_the_leader_is_frozen(
     pair, options, driver_connect, monkeypatch
 ):
     driver_connect(**options).close()

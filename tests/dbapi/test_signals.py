@@ -39,7 +39,7 @@ def alarms(handler, *when):
         signal.signal(signal.SIGALRM, before)
 
 
-def test_a_handler_that_uses_the_same_connection(single, database):
+def test_handler_cannot_use_a_connection_that_is_in_a_call(single, database):
     """It is refused, and the program gets its own rows."""
     refused = []
 
@@ -57,7 +57,7 @@ def test_a_handler_that_uses_the_same_connection(single, database):
         assert connection.execute("SELECT 2").fetchone() == (2,)
 
 
-def test_a_handler_that_reads_at_any_moment(single, database):
+def test_reads_in_a_handler_never_split_a_transaction(single, database):
     """It gets its rows between two calls, is refused during one, and never parts a transaction."""
 
     def look(*_):
@@ -80,7 +80,7 @@ def test_a_handler_that_reads_at_any_moment(single, database):
 
 
 @pytest.mark.parametrize("codec", ["c", "python"])
-def test_a_timeout_that_a_handler_raises_is_the_programs(single, database, monkeypatch, codec):
+def test_timeout_error_from_a_handler_reaches_the_program(single, database, monkeypatch, codec):
     """It is not taken for one of the socket, after which a read would be repeated."""
 
     def ring(*_):
@@ -135,7 +135,7 @@ with (
 
 
 @may_leak_lock
-def test_a_time_limit_set_by_a_signal(single, database):
+def test_exception_from_a_handler_leaves_no_lock_or_partial_transaction(single, database):
     """As Celery's: an exception at any moment leaves no lock behind, and no half transaction."""
     run_program(LIMITED, single, database, may_print_errors=True)
 
@@ -164,7 +164,7 @@ with closing(connect(sys.argv[1], sys.argv[2])) as connection:
 
 
 @may_leak_lock
-def test_a_signal_just_before_the_call_waits(single, database):
+def test_signal_just_before_a_wait_is_not_missed(single, database):
     """It interrupts no system call, so the driver has to look for it."""
     run_program(JUST_BEFORE, single, database, may_print_errors=True)
 

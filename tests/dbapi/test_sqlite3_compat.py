@@ -45,13 +45,13 @@ def test_a_script_runs_statement_by_statement(connection, table):
     assert count(connection) == 0
 
 
-def test_a_script_commits_what_was_open(connect, connection, table):
+def test_script_commits_the_open_transaction(connect, connection, table):
     connection.execute("DELETE FROM t WHERE id = 1")
     connection.executescript("SELECT 1")
     assert count(connect()) == 2
 
 
-def test_a_script_may_be_one_transaction(connect, connection, table):
+def test_failed_script_with_begin_can_be_rolled_back(connect, connection, table):
     with pytest.raises(Error):
         connection.executescript("BEGIN; DELETE FROM t; SELECT * FROM nothing; COMMIT")
     connection.rollback()
@@ -86,12 +86,12 @@ def test_isolation_level_none_is_autocommit(connect, connection, table):
         ({"begin": "immediate"}, "IMMEDIATE"),
     ],
 )
-def test_isolation_level_as_an_option(connect, options, level):
+def test_connect_options_determine_isolation_level(connect, options, level):
     assert connect(**options).isolation_level == level
 
 
 @pytest.mark.parametrize(("name", "value"), [("isolation_level", "DIRTY"), ("autocommit", 7)])
-def test_impossible_modes_are_refused(connection, name, value):
+def test_invalid_isolation_level_and_autocommit_are_refused(connection, name, value):
     with pytest.raises(ValueError, match=str(value)):
         setattr(connection, name, value)
 
@@ -99,7 +99,7 @@ def test_impossible_modes_are_refused(connection, name, value):
 # -- counters, description
 
 
-def test_total_changes(connection, table):
+def test_total_changes_counts_modified_rows(connection, table):
     before = connection.total_changes
     connection.execute("UPDATE t SET value = 1")
     connection.executemany("DELETE FROM t WHERE id = ?", [(1,), (2,)])
@@ -107,7 +107,7 @@ def test_total_changes(connection, table):
     assert connection.total_changes - before == 5
 
 
-def test_description_tells_types(connection):
+def test_description_has_type_codes(connection):
     cursor = connection.execute("SELECT 1, 'a', NULL")
     number, string, null = (column[1] for column in cursor.description)
     assert number == NUMBER
@@ -140,7 +140,7 @@ def test_slow_statements_are_logged_without_their_values(connect, caplog):
     assert "hunter2" not in caplog.text
 
 
-def test_events_are_reported(connect):
+def test_listener_gets_the_connect_event(connect):
     seen = []
     connection = connect(events=seen.append)
     assert [(event.kind, event.address) for event in seen] == [
@@ -148,7 +148,7 @@ def test_events_are_reported(connect):
     ]
 
 
-def test_a_listener_that_fails_harms_nothing(connect, caplog):
+def test_listener_exception_is_logged_and_ignored(connect, caplog):
     with caplog.at_level(logging.ERROR, "dqlite_dbapi"):
         assert connect(events=lambda event: 1 / 0).execute("SELECT 1").fetchone() == (1,)
     assert "ZeroDivisionError" in caplog.text
@@ -157,7 +157,7 @@ def test_a_listener_that_fails_harms_nothing(connect, caplog):
 # -- time and cancelling
 
 
-def test_a_call_s_timeout(connection):
+def test_statement_times_out_and_the_connection_stays_usable(connection):
     connection.timeout = 0.2
     with pytest.raises(Timeout):
         connection.execute(LONG)
@@ -165,7 +165,7 @@ def test_a_call_s_timeout(connection):
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_transaction_s_timeout(connect, table):
+def test_expired_transaction_times_out_and_can_be_rolled_back(connect, table):
     connection = connect(transaction_timeout=60)
     connection.execute("DELETE FROM t WHERE id = 1")
     connection.executor.transaction.deadline -= 60  # as if that time had passed
@@ -178,7 +178,7 @@ def test_a_transaction_s_timeout(connect, table):
 
 
 @pytest.mark.parametrize("inside", [False, True], ids=["idle", "in a transaction"])
-def test_cancel(connection, table, inside):
+def test_cancel_interrupts_a_query_and_keeps_the_transaction(connection, table, inside):
     if inside:
         connection.execute("DELETE FROM t")
     with ThreadPoolExecutor() as threads:
@@ -196,14 +196,14 @@ def test_cancel(connection, table, inside):
     assert count(connection) == 3
 
 
-def test_cancelling_nothing_does_nothing(connection, table):
+def test_interrupt_on_an_idle_connection_does_nothing(connection, table):
     connection.execute("DELETE FROM t")
     connection.interrupt()
     assert connection.in_transaction
     assert count(connection) == 0
 
 
-def test_the_module_has_sqlite3_s_constant():
+def test_module_has_legacy_transaction_control():
     assert dqlite_dbapi.LEGACY_TRANSACTION_CONTROL == -1
 
 
@@ -211,7 +211,7 @@ def test_the_module_has_sqlite3_s_constant():
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_linearizable_reads(connect, table, autocommit):
+def test_linearizable_reads_return_rows_and_open_no_transaction(connect, table, autocommit):
     connection = connect(consistency="linearizable", autocommit=autocommit)
     assert connection.execute("SELECT id FROM t").fetchall() == [(1,), (2,), (3,)]
     assert not connection.in_transaction
@@ -221,7 +221,7 @@ def test_linearizable_reads(connect, table, autocommit):
     assert connection.in_transaction is not autocommit
 
 
-def test_consistency_per_statement(connection, table):
+def test_consistency_can_be_set_per_statement(connection, table):
     cursor = connection.execute("SELECT count(*) FROM t", consistency="linearizable")
     assert cursor.fetchone() == (3,)
     with pytest.raises(OperationalError):
@@ -231,7 +231,7 @@ def test_consistency_per_statement(connection, table):
         connection.execute("SELECT 1", consistency="wishful")
 
 
-def test_iterdump(connection, table):
+def test_iterdump_output_loads_into_sqlite3(connection, table):
     script = "\n".join(connection.iterdump())
     copy = sqlite3.connect(":memory:")
     copy.executescript(script)

@@ -10,7 +10,7 @@ from dqlite_dbapi import IntegrityError, ProgrammingError
 from dqlite_dbapi.aio import connect
 
 
-def test_a_statement_is_a_context_that_closes_its_cursor(single, database):
+def test_async_with_on_a_statement_closes_its_cursor(single, database):
     async def use():
         async with connect(single.addresses, database) as connection:
             async with connection.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY)"):

@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
     [{}, {"begin": "immediate"}, {"consistency": "linearizable"}, {"consistency": "stale"}],
     ids=str,
 )
-def test_it_neither_waits_nor_leaves_a_transaction(connect, options):
+def test_pragma_optimize_neither_waits_nor_leaves_a_transaction(connect, options):
     writer, connection = connect(), connect(**options)
     writer.executescript(ORDERS)
     writer.execute("DELETE FROM orders WHERE id = 1")
@@ -32,7 +32,7 @@ def test_it_neither_waits_nor_leaves_a_transaction(connect, options):
 
 @pytest.mark.parametrize("consistency", ["leader", "linearizable", "stale"])
 @pytest.mark.parametrize("mask", ["", "()", "(0x10002)"])
-def test_as_a_table(connect, consistency, mask):
+def test_pragma_optimize_works_as_a_table_valued_function(connect, consistency, mask):
     connection = connect(consistency=consistency)
     connection.executescript(ORDERS)
     count = "SELECT count(*) FROM pragma_optimize(?)"
@@ -42,13 +42,13 @@ def test_as_a_table(connect, consistency, mask):
     assert connection.execute(count, (3,)).fetchall() == [(0,)]
 
 
-def test_in_a_script(connection):
+def test_pragma_optimize_in_a_script_obeys_the_analysis_limit(connection):
     connection.executescript(f"{ORDERS}; PRAGMA analysis_limit = 400; PRAGMA optimize;")
     found = connection.execute("SELECT stat FROM sqlite_stat1 WHERE idx = 'by_status'").fetchone()
     assert found[0].endswith(" 401")
 
 
-def test_an_older_member_is_named_once(single, database, own_log):
+def test_pragma_optimize_on_an_older_member_warns_once(single, database, own_log):
     with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:
         session = connection.executor.session
         session.description = session.description.replace('"optimize": true, ', "")
@@ -59,7 +59,7 @@ def test_an_older_member_is_named_once(single, database, own_log):
 
 
 @pytest.mark.slow
-def test_followers_and_the_next_leader(victims, database):
+def test_statistics_reach_followers_and_are_updated_by_the_next_leader(victims, database):
     def order_in_copy(address):
         with RawClient(address) as client:
             return client.read_copy(database, QUERY)

@@ -10,7 +10,7 @@ from tests.support.fakeserver import FakeServer
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
 
 
-def test_a_long_statement(connection, table):
+def test_statement_timeout_error_names_its_option(connection, table):
     connection.execute("DELETE FROM t")
     connection.timeout = 0.2
     with pytest.raises(Timeout, match="`timeout`"):
@@ -25,7 +25,7 @@ def test_a_wrong_timeout_is_refused(connection):
     assert connection.timeout == before
 
 
-def test_a_long_transaction(connect):
+def test_timeout_error_names_the_limit_that_expired(connect):
     connection = connect(transaction_timeout=0.2)
     connection.execute("BEGIN")
     with pytest.raises(Timeout, match="`transaction_timeout`"):
@@ -36,14 +36,14 @@ def test_a_long_transaction(connect):
         connection.execute(ENDLESS)
 
 
-def test_a_long_write_that_commits(connect):
+def test_autocommit_write_that_times_out_raises_commit_unknown(connect):
     connection = connect(autocommit=True)
     connection.timeout = 0.2
     with pytest.raises(CommitUnknown, match="`timeout`"):
         connection.execute(f"CREATE TABLE t AS {ENDLESS}")
 
 
-def test_a_search_for_the_leader_does_not_blame_the_limit_of_calls(driver_connect):
+def test_connect_timeout_error_does_not_name_the_statement_timeout(driver_connect):
     def be_silent(client):
         while client.recv(1000):
             pass

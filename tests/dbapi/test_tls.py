@@ -69,7 +69,7 @@ def proxy(single, authority, serve):
 # -- what works
 
 
-def test_statements_and_results_of_every_size(connect, proxy):
+def test_small_and_large_values_round_trip_over_tls(connect, proxy):
     connection = connect(proxy.address)
     connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, value)")
     values = [None, -(2**63), 1.5, "text", b"\0" * 5_000_000]
@@ -85,7 +85,7 @@ def test_statements_and_results_of_every_size(connect, proxy):
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
-def test_a_client_certificate_that_is_required(
+def test_client_certificate_is_presented_when_required(
     version, connect, single, authority, serve, tmp_path
 ):
     context = authority.server("127.0.0.1", clients=authority)
@@ -96,21 +96,21 @@ def test_a_client_certificate_that_is_required(
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_context_of_the_programs_own(connect, proxy, authority):
+def test_custom_ssl_context_is_used(connect, proxy, authority):
     context = ssl.create_default_context()
     authority.trust(context)
     connection = connect(proxy.address, ssl=context, tls_ca=None)
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_name_that_the_cluster_shares(connect, single, authority, serve):
+def test_certificate_is_verified_against_tls_server_name(connect, single, authority, serve):
     proxy = serve(TLSProxy(single.addresses[0], authority.server("dqlite.example")))
     connection = connect(proxy.address, tls_server_name="dqlite.example")
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
 @pytest.mark.parametrize("name", [".", "a..b", "x" * 300])
-def test_a_shared_name_that_no_certificate_could_hold(connect, single, authority, serve, name):
+def test_invalid_tls_server_name_fails_cleanly(connect, single, authority, serve, name):
     proxy = serve(TLSProxy(single.addresses[0], authority.server("127.0.0.1")))
     with pytest.raises(NoLeader) as caught:
         connect(proxy.address, tls_server_name=name, connect_timeout=0.5)
@@ -126,13 +126,13 @@ def test_a_host_name_is_looked_for_in_the_certificate(connect, single, authority
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_options_in_a_url(driver_connect, proxy, ca, database):
+def test_tls_options_work_in_a_url(driver_connect, proxy, ca, database):
     connection = driver_connect(f"dqlite://{proxy.address}/{database}?ssl=true&tls_ca={ca}")
     assert connection.execute("SELECT 1").fetchone() == (1,)
     connection.close()
 
 
-def test_a_write_after_the_connection_was_cut_is_repeated(connect, proxy):
+def test_write_reconnects_after_the_idle_connection_was_cut(connect, proxy):
     connection = connect(proxy.address, autocommit=True)
     connection.execute("CREATE TABLE t (a)")
     for number in range(3):
@@ -143,7 +143,7 @@ def test_a_write_after_the_connection_was_cut_is_repeated(connect, proxy):
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (4,)
 
 
-def test_a_member_that_does_not_answer_is_cancelled(connect, authority, serve):
+def test_cancel_interrupts_the_wait_for_a_silent_member(connect, authority, serve):
     def answer(peer):
         peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(65536)))
         peer.recv(65536)
@@ -162,7 +162,7 @@ def test_a_member_that_does_not_answer_is_cancelled(connect, authority, serve):
     cancelling.join()
 
 
-def test_a_silent_member_costs_the_timeout(connect, authority, serve):
+def test_write_to_a_silent_member_times_out_as_commit_unknown(connect, authority, serve):
     def answer(peer):
         peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(65536)))
         while peer.recv(65536):
@@ -186,7 +186,7 @@ def proxies(cluster, authority, serve):
     return [serve(TLSProxy(address, context)) for address in cluster.addresses]
 
 
-def test_a_redirect_to_a_plain_address_is_not_followed_plainly(connect, cluster, proxies):
+def test_redirect_never_falls_back_to_plain_text(connect, cluster, proxies):
     leader = cluster.leader_index()
     follower = proxies[(leader + 1) % 3]
     with pytest.raises(NoLeader) as caught:
@@ -204,7 +204,7 @@ def follower_that_names(address, cluster):
 
 
 @pytest.mark.parametrize("shared_name", [None, "127.0.0.1"])
-def test_a_redirect_is_verified_by_the_name_in_it(
+def test_redirect_target_must_match_its_certificate(
     shared_name, single, connect, proxy, authority, serve
 ):
     leader = proxy.address.replace("127.0.0.1", "localhost")
@@ -234,7 +234,7 @@ def test_a_member_that_hangs_up_ends_no_other_connection(connect, proxy, authori
         assert other.execute("SELECT * FROM t").fetchall() == [(1,)]
 
 
-def test_failover(driver_connect, victims, authority, serve, ca, database):
+def test_connection_fails_over_with_tls(driver_connect, victims, authority, serve, ca, database):
     context = authority.server("127.0.0.1")
     fronts = [serve(TLSProxy(address, context)).address for address in victims.addresses]
     connection = driver_connect(fronts, database, tls_ca=ca, autocommit=True)
@@ -261,27 +261,27 @@ def fails(connect, address, *, patience=60.0, **options):
     assert type(caught.value) is NoLeader  # programs print the name
 
 
-def test_a_server_of_an_unknown_authority(connect, single, stranger, serve):
+def test_certificate_of_an_unknown_ca_is_refused(connect, single, stranger, serve):
     proxy = serve(TLSProxy(single.addresses[0], stranger.server("127.0.0.1")))
     fails(connect, proxy.address)
 
 
-def test_a_server_of_an_authority_that_the_system_does_not_know(connect, proxy):
+def test_private_ca_is_refused_with_the_system_trust_store(connect, proxy):
     fails(connect, proxy.address, ssl=True, tls_ca=None)
 
 
 @pytest.mark.parametrize("names", [["localhost"], ["10.0.0.1"], ["client@example.org"]])
-def test_a_server_with_another_name(names, connect, single, authority, serve):
+def test_certificate_for_another_name_is_refused(names, connect, single, authority, serve):
     proxy = serve(TLSProxy(single.addresses[0], authority.server(*names)))
     fails(connect, proxy.address)
 
 
-def test_an_expired_server(connect, single, authority, serve):
+def test_expired_server_certificate_is_refused(connect, single, authority, serve):
     context = authority.server("127.0.0.1", days=-1)
     fails(connect, serve(TLSProxy(single.addresses[0], context)).address)
 
 
-def test_a_server_that_offers_only_old_versions(connect, single, authority, serve):
+def test_connect_fails_without_a_common_tls_version(connect, single, authority, serve):
     context = authority.server("127.0.0.1")
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_3
     proxy = serve(TLSProxy(single.addresses[0], context))
@@ -291,7 +291,7 @@ def test_a_server_that_offers_only_old_versions(connect, single, authority, serv
     fails(connect, proxy.address, ssl=ours, tls_ca=None)
 
 
-def test_a_version_that_only_openssl_would_take(connect, single, authority, serve):
+def test_tls_1_1_is_refused_even_if_the_context_allows_it(connect, single, authority, serve):
     """Debian's Python leaves the oldest version of a default context to OpenSSL."""
     theirs, ours = authority.server("127.0.0.1"), ssl.create_default_context()
     authority.trust(ours)
@@ -312,7 +312,7 @@ def test_a_version_that_only_openssl_would_take(connect, single, authority, serv
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
 @pytest.mark.parametrize("shown", ["none", "a stranger's"])
-def test_a_client_that_the_server_refuses(
+def test_missing_or_untrusted_client_certificate_fails_the_connect(
     version, shown, connect, single, authority, stranger, serve, tmp_path
 ):
     context = authority.server("127.0.0.1", clients=authority)
@@ -323,7 +323,7 @@ def test_a_client_that_the_server_refuses(
     fails(connect, proxy.address, patience=1.0, **own)
 
 
-def test_a_member_that_speaks_plainly(connect, single, database):
+def test_tls_connect_to_a_plain_text_member_fails(connect, single, database):
     fails(connect, single.addresses[0], patience=0.5)
     with dqlite_dbapi.connect(single.addresses, database) as plain:
         assert plain.execute("SELECT 1").fetchone() == (1,)
@@ -346,7 +346,7 @@ HANDSHAKES = {
 
 
 @pytest.mark.parametrize("script", HANDSHAKES.values(), ids=list(HANDSHAKES))
-def test_garbage_in_the_handshake_and_nothing_is_sent_plainly(script, connect, serve):
+def test_invalid_handshake_fails_without_sending_plain_text(script, connect, serve):
     sent = []
 
     def answer(peer):
@@ -371,7 +371,7 @@ def test_a_handshake_that_stalls_ends_with_the_deadline(script, connect, serve):
     fails(connect, serve(FakeServer(script)).address, patience=0.7)
 
 
-def test_an_abstract_socket_has_no_name(connect):
+def test_tls_connect_to_an_unused_abstract_socket_fails(connect):
     fails(connect, "@dqlite-nobody", patience=0.5)
 
 

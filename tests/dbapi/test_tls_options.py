@@ -36,7 +36,7 @@ def test_no_option_means_no_tls():
 
 
 @pytest.mark.parametrize("switch", [{"ssl": True}, {"tls_server_name": "name"}])
-def test_tls_verifies_unless_told_how(switch):
+def test_default_context_verifies_certificate_and_host_name(switch):
     tls = from_options(parse("m:1", **switch))
     assert tls.context.verify_mode == ssl.CERT_REQUIRED
     assert tls.context.check_hostname
@@ -52,7 +52,7 @@ def test_tls_verifies_unless_told_how(switch):
         ("@abstract", "name", "name"),
     ],
 )
-def test_the_expected_name(address, shared, expected):
+def test_expected_name_is_tls_server_name_or_else_the_host(address, shared, expected):
     tls = from_options(parse(address, ssl=True, tls_server_name=shared))
     assert tls.name_for(address) == expected
 
@@ -87,7 +87,7 @@ def test_a_context_that_does_not_verify_is_refused(context):
 
 
 @pytest.mark.parametrize("oldest", ["MINIMUM_SUPPORTED", "TLSv1_3", "MAXIMUM_SUPPORTED"])
-def test_a_context_that_names_no_old_version_is_taken(oldest):
+def test_context_without_an_explicit_old_tls_version_is_accepted(oldest):
     context = ssl.create_default_context()
     context.minimum_version = ssl.TLSVersion[oldest]
     assert from_options(parse("m:1", ssl=context)).context is context
@@ -102,14 +102,14 @@ def test_a_context_that_names_no_old_version_is_taken(oldest):
         {"tls_key_password": SECRET},
     ],
 )
-def test_options_that_contradict_each_other(options):
+def test_contradictory_tls_options_are_refused(options):
     with pytest.raises(InterfaceError):
         from_options(parse("m:1", **options))
 
 
 @pytest.mark.parametrize("option", ["tls_ca", "tls_cert", "tls_key"])
 @pytest.mark.parametrize("content", [None, "this is no certificate"])
-def test_a_bad_file_is_named(option, content, authority, ca, tmp_path):
+def test_error_names_the_missing_or_invalid_pem_file(option, content, authority, ca, tmp_path):
     bad = tmp_path / "bad.pem"
     if content is not None:
         bad.write_text(content)
@@ -139,7 +139,7 @@ def encrypted(authority, tmp_path):
     return {"tls_cert": files.cert, "tls_key": files.key}
 
 
-def test_an_encrypted_key(encrypted, ca):
+def test_encrypted_key_needs_the_right_password(encrypted, ca):
     assert from_options(parse("m:1", tls_ca=ca, tls_key_password=SECRET, **encrypted)) is not None
     for password in ({}, {"tls_key_password": "wrong"}):
         with pytest.raises(InterfaceError) as caught:
@@ -205,7 +205,7 @@ def test_a_file_in_another_format_is_reported(authority, ca, tmp_path, option, c
     assert str(other) in caught.value.message
 
 
-def test_the_systems_authorities_are_shared_for_a_minute(monkeypatch, ca):
+def test_system_trust_store_is_cached_for_a_minute(monkeypatch, ca):
     def context_at(seconds):
         monkeypatch.setattr("dqlite_dbapi.tls.time", SimpleNamespace(monotonic=lambda: seconds))
         return from_options(parse("m:1", ssl=True)).context

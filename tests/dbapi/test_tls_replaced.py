@@ -68,7 +68,7 @@ def connect(driver_connect, database):
         yield open_one
 
 
-def test_a_reconnect_takes_the_files_as_they_are_now(connect, replaced, later):
+def test_reconnect_uses_replaced_certificate_files(connect, replaced, later):
     connection = connect(replaced)
     assert connection.server.address == replaced.addresses[0]
     replaced.turn(later)
@@ -77,9 +77,7 @@ def test_a_reconnect_takes_the_files_as_they_are_now(connect, replaced, later):
     assert connection.server.address == replaced.addresses[1]
 
 
-def test_who_asks_while_the_files_are_being_read_gets_the_new_ones_too(
-    replaced, later, monkeypatch
-):
+def test_caller_during_a_reload_also_gets_the_new_certificates(replaced, later, monkeypatch):
     """The threads of a search for the leader all ask at the same moment."""
     tls = TLS(PemFiles(*replaced.options.values(), None))
     old, meanwhile = tls.context, []
@@ -95,7 +93,7 @@ def test_who_asks_while_the_files_are_being_read_gets_the_new_ones_too(
     assert meanwhile[0].get_ca_certs() == new.get_ca_certs() != old.get_ca_certs()
 
 
-def test_files_that_are_no_good_are_not_used(connect, replaced, caplog):
+def test_broken_replacement_key_is_logged_and_the_old_one_stays(connect, replaced, caplog):
     connection = connect(replaced)
     good = replaced.key.read_bytes()
     for spoil in (
@@ -110,7 +108,7 @@ def test_files_that_are_no_good_are_not_used(connect, replaced, caplog):
     assert caplog.text.count(str(replaced.key)) == 2
 
 
-def test_a_context_of_the_programs_own_is_left_alone(connect, replaced, later):
+def test_custom_ssl_context_is_not_reloaded(connect, replaced, later):
     files = {name.removeprefix("tls_"): path for name, path in replaced.options.items()}
     context = dqlite_dbapi.tls_context(**files)
     files = dict.fromkeys(replaced.options)
@@ -137,7 +135,7 @@ def make_pool(request, loop_thread):
         yield make
 
 
-def test_a_pool_takes_the_files_as_they_are_now(make_pool, replaced, later, database):
+def test_pool_uses_replaced_certificate_files(make_pool, replaced, later, database):
     pool = make_pool(replaced.addresses, database, autocommit=True, **replaced.options)
     with pool.connection() as connection:
         connection.execute("SELECT 1")

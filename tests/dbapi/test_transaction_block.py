@@ -82,7 +82,7 @@ def test_a_block_in_an_open_transaction_is_a_savepoint(connection, other):
     assert rows(other) == [1, 2]
 
 
-def test_rollback_leaves_the_block_that_it_names(db, other):
+def test_rollback_exception_unwinds_to_the_block_that_it_names(db, other):
     with db.transaction():
         add(db, 1)
         with db.transaction():
@@ -110,7 +110,7 @@ def test_force_rollback_hides_no_exception(db, other):
     assert (db.in_transaction, rows(other)) == (False, [])
 
 
-def test_savepoints_take_any_name_also_twice(db, other):
+def test_savepoint_names_may_be_arbitrary_and_repeated(db, other):
     with db.transaction('a "b";'):
         add(db, 1)
         db.execute('ROLLBACK TO "a ""b"";"')
@@ -131,7 +131,7 @@ ENDS = {
 }
 
 
-def test_only_the_block_ends_its_transaction(db, other):
+def test_commit_and_rollback_are_refused_inside_a_block(db, other):
     with db.transaction():
         db.executescript("INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)")
         for end in ENDS.values():
@@ -141,7 +141,7 @@ def test_only_the_block_ends_its_transaction(db, other):
     assert rows(other) == [1, 2]
 
 
-def test_wrong_uses_are_refused(db):
+def test_invalid_arguments_and_reuse_of_a_block_are_refused(db):
     with pytest.raises(InterfaceError, match="begin is 'now'"):
         db.transaction(begin="now")
     with pytest.raises(ProgrammingError, match="savepoint_name"):
@@ -165,7 +165,7 @@ def test_nothing_is_stored_after_sqlite_has_rolled_back(db, other):
     assert rows(db) == rows(other) == []
 
 
-def test_a_block_that_cannot_be_undone_costs_the_transaction(db, other):
+def test_failed_savepoint_rollback_aborts_the_transaction(db, other):
     with pytest.raises(ConnectionLost), db.transaction():
         with db.transaction("gone"):
             add(db, 1)
@@ -266,7 +266,7 @@ def test_a_failover_ends_all_blocks_although_its_error_is_caught(driver_open, vi
 
 
 @pytest.mark.parametrize("is_repeated", [False, True])
-def test_a_task_may_be_cancelled_at_any_step(single, database, other, is_repeated):
+def test_block_is_atomic_wherever_its_task_is_cancelled(single, database, other, is_repeated):
     async def work(db, number):
         async with db.transaction():
             await add(db, number)
@@ -317,7 +317,7 @@ def test_a_task_may_be_cancelled_at_any_step(single, database, other, is_repeate
 @pytest.mark.slow
 @pytest.mark.parametrize("is_first", [True, False])
 @pytest.mark.parametrize("is_many", [False, True])
-def test_a_cancelled_write_needs_a_rollback_only_after_others(
+def test_cancelled_write_needs_a_rollback_only_after_earlier_writes(
     single, database, other, is_first, is_many
 ):
     async def main():

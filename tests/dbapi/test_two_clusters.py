@@ -29,27 +29,27 @@ def patient(monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.protocol.leader.same_cluster_check.MAX_WAIT", 5.0)
 
 
-def test_the_error_names_both(driver_connect, both, database):
+def test_conflict_error_names_both_clusters(driver_connect, both, database):
     with pytest.raises(ClusterConflict) as caught:
         driver_connect(both, database)
     assert all(address in str(caught.value) for address in both)
     assert not caught.value.is_retryable
 
 
-def test_a_health_check_does_not_choose_one(both):
+def test_health_check_does_not_hide_the_cluster_conflict(both):
     with Client(both) as client:
         assert client.health(10).strangers
         with pytest.raises(ClusterConflict):
             client.leader()
 
 
-def test_sqlalchemy(both):
+def test_sqlalchemy_reports_the_cluster_conflict(both):
     engine = sqlalchemy.create_engine(f"dqlite://{both[0]}/app?host={both[1]}")
     with pytest.raises(sqlalchemy.exc.OperationalError, match="two clusters"):
         engine.connect()
 
 
-def test_the_command(both):
+def test_cli_reports_the_cluster_conflict(both):
     patient = (
         "import dqlite_dbapi.protocol.leader.same_cluster_check as s; s.GRACE = s.MAX_WAIT = 5"
     )

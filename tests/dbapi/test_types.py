@@ -108,7 +108,7 @@ class Shape(enum.Enum):
         (Shape.ROUND, Shape.ROUND),
     ],
 )
-def test_adapters_of_a_new_connection(value, adapted):
+def test_default_adapters_convert_dates_and_times(value, adapted):
     adapters = Adapters()
     found = adapters.adapt(value)
     assert (type(found), found) == (type(adapted), adapted)
@@ -131,7 +131,7 @@ def test_adapters_of_a_new_connection(value, adapted):
         (dt.date, NOON, "2026-11-24 12:30:15.000250"),
     ],
 )
-def test_registered_adapters(kind, value, adapted):
+def test_registered_adapters_convert_matching_values(kind, value, adapted):
     adapters = Adapters()
     adapters.register(kind, lambda value: "seen")
     assert adapters.adapt(value) == adapted
@@ -139,7 +139,7 @@ def test_registered_adapters(kind, value, adapted):
     assert list(Adapters({kind: lambda value: "seen"}).adapt_all([value])) == [adapted]
 
 
-def test_adapters_are_of_one_connection():
+def test_adapter_registries_are_independent():
     Adapters().register(Point, lambda point: "elsewhere")
     point = Point(1, 2)
     assert Adapters().adapt(point) is point
@@ -193,7 +193,7 @@ def convert(value, *, name="x", code=None, detect=BOTH, converters=None, **optio
         (None, NULL, None),
     ],
 )
-def test_declared_types(value, code, converted):
+def test_declared_types_are_converted_only_with_parse_decltypes(value, code, converted):
     for detect in (PARSE_DECLTYPES, BOTH):
         found = convert(value, code=code, detect=detect)
         assert (type(found), found) == (type(converted), converted)
@@ -205,7 +205,7 @@ def test_declared_types(value, code, converted):
     "value", ["noon", "2026-13-01", "2026-11-24 25:00", "12:30:15", 2**62, -(2**62)]
 )
 @pytest.mark.parametrize(("name", "code"), [("x", ISO8601), ("x [timestamp]", None)])
-def test_what_is_no_date_is_an_error_that_names_the_column(value, name, code):
+def test_invalid_date_raises_an_error_with_column_and_value(value, name, code):
     with pytest.raises(DataError) as caught:
         convert(value, name=name, code=code)
     assert repr("x") in str(caught.value)
@@ -227,12 +227,14 @@ def test_what_is_no_date_is_an_error_that_names_the_column(value, name, code):
         ("integer", 1, INTEGER, 1),
     ],
 )
-def test_registered_converters_of_declared_types(registered, value, code, converted):
+def test_registered_converters_override_the_defaults_for_declared_types(
+    registered, value, code, converted
+):
     converters = Converters({registered: lambda raw: raw})
     assert convert(value, code=code, converters=converters) == converted
 
 
-def test_timestamp_precedes_datetime():
+def test_timestamp_converter_wins_over_datetime_converter():
     converters = Converters({"timestamp": lambda raw: "first", "datetime": lambda raw: "second"})
     assert convert("2026-11-24 12:30", code=ISO8601, converters=converters) == "first"
 
@@ -262,7 +264,7 @@ LABELS = [
 
 @pytest.mark.filterwarnings("ignore:The default:DeprecationWarning")
 @pytest.mark.parametrize(("name", "value"), LABELS)
-def test_labels_in_column_names_as_sqlite3_reads_them(name, value):
+def test_types_in_column_names_are_parsed_as_in_sqlite3(name, value):
     sqlite3.register_converter("own", lambda raw: ("own", raw))
     with closing(sqlite3.connect(":memory:", detect_types=PARSE_COLNAMES)) as library:
         cursor = library.execute(f'SELECT ? AS "{name}"', (value,))
@@ -273,17 +275,17 @@ def test_labels_in_column_names_as_sqlite3_reads_them(name, value):
     assert (plan.names[0], found) == expected
 
 
-def test_a_label_precedes_the_declared_type():
+def test_type_in_a_column_name_wins_over_the_declared_type():
     assert convert("2026-11-24 12:30", name="x [own]", code=ISO8601,
                    converters=Converters({"own": len})) == 16  # fmt: skip
 
 
-def test_errors_of_a_converter_are_the_caller_s():
+def test_converter_exceptions_propagate():
     with pytest.raises(ZeroDivisionError):
         convert("a", name="x [own]", converters=Converters({"own": lambda raw: 1 / 0}))
 
 
-def test_text_factory_makes_the_text_that_no_converter_takes():
+def test_text_factory_applies_only_to_unconverted_text():
     options = {"text_factory": bytes, "converters": Converters({"own": len})}
     assert convert("é", **options) == "é".encode()
     assert convert(b"x", **options) == b"x"
@@ -291,7 +293,7 @@ def test_text_factory_makes_the_text_that_no_converter_takes():
     assert convert("abc", name="x [own]", **options) == 3
 
 
-def test_a_plan_leaves_other_columns_alone():
+def test_columns_without_a_converter_stay_unchanged():
     plan = Converters().plan(("a", "b [date]", "c"), BOTH, is_typed=True)
     assert plan.names == ("a", "b", "c")
     codes = bytes([INTEGER | ISO8601 << 4, BOOLEAN])
@@ -299,7 +301,7 @@ def test_a_plan_leaves_other_columns_alone():
     assert Converters().plan(("a",), BOTH) == (("a",), None)
 
 
-def test_each_value_is_converted_by_its_own_code():
+def test_each_value_is_converted_by_its_own_type_code():
     plan = Converters().plan(("a", "b"), PARSE_DECLTYPES, is_typed=True)
     codes = (NULL | NULL << 4, BOOLEAN | ISO8601 << 4, TEXT | TEXT << 4)
     rows = [(None, None), (1, "2026-11-24"), ("yes", "")]

@@ -66,14 +66,14 @@ def same(found, value):
 
 @MEMBER
 @given(values=st.lists(VALUES, min_size=1, max_size=40))
-def test_values_come_back_as_they_went(connection, values):
+def test_bound_values_round_trip(connection, values):
     row = connection.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
     assert all(map(same, row, values))
 
 
 @MEMBER
 @given(row=st.tuples(INT64, FLOATS, CLEAN, st.binary(), VALUES))
-def test_stored_values_come_back_as_they_went(connection, row):
+def test_stored_values_round_trip(connection, row):
     connection.execute("CREATE TABLE s (i INTEGER, r REAL, t TEXT, b BLOB, v)")
     connection.execute("INSERT INTO s VALUES (?, ?, ?, ?, ?)", row)
     found = connection.execute("SELECT * FROM s").fetchone()
@@ -84,7 +84,7 @@ def test_stored_values_come_back_as_they_went(connection, row):
 
 @MEMBER
 @given(st.datetimes(timezones=st.none() | st.just(UTC)), st.dates(), st.times(), st.booleans())
-def test_dates_and_booleans_come_back_as_they_went(connect, moment, day, clock, flag):
+def test_dates_and_booleans_round_trip(connect, moment, day, clock, flag):
     connection = connect(detect_types=PARSE_DECLTYPES)
     connection.execute("CREATE TABLE d (m TIMESTAMP, d DATE, c TEXT, f BOOLEAN)")
     connection.execute("INSERT INTO d VALUES (?, ?, ?, ?)", (moment, day, clock, flag))
@@ -117,7 +117,7 @@ def test_nan_is_null(connection):
         ("", ("", "text")),
     ],
 )
-def test_parameters_of_other_types(connection, value, stored):
+def test_enums_booleans_and_buffers_are_bound_as_sqlite_types(connection, value, stored):
     assert connection.execute("SELECT ?1, typeof(?1)", (value,)).fetchone() == stored
     assert connection.execute("SELECT :v, typeof(:v)", {"v": value}).fetchone() == stored
 
@@ -131,7 +131,7 @@ def test_types_without_adapter_are_refused_and_nothing_is_sent(connection, value
 
 @pytest.mark.parametrize("error", [FileNotFoundError(2, "no file"), KeyError("no key")])
 @pytest.mark.parametrize("place", ["adapter", "trace callback"])
-def test_an_error_of_the_programs_own_code_costs_no_transaction(connection, place, error):
+def test_exception_in_an_adapter_or_trace_callback_keeps_the_transaction(connection, place, error):
     def fail(_):
         raise error
 
@@ -163,11 +163,11 @@ def test_adapters_and_converters_belong_to_one_connection(connect):
     ("expression", "type_object"),
     [("1", types.NUMBER), ("2.5", types.NUMBER), ("'x'", types.STRING), ("x'00'", types.BINARY)],
 )
-def test_descriptions_tell_the_types_of_the_first_row(connection, expression, type_object):
+def test_description_has_the_types_of_the_first_row(connection, expression, type_object):
     assert connection.execute(f"SELECT {expression}").description[0][1] == type_object
 
 
-def test_descriptions_of_declared_columns(connection):
+def test_description_has_type_codes_for_timestamp_and_boolean_columns(connection):
     connection.execute("CREATE TABLE d (m TIMESTAMP, f BOOLEAN, t TEXT)")
     assert [column[1] for column in connection.execute("SELECT * FROM d").description] == [None] * 3
     connection.execute("INSERT INTO d VALUES ('2026-11-24', 1, NULL), (12, 0, 'x')")
@@ -177,7 +177,7 @@ def test_descriptions_of_declared_columns(connection):
     assert cursor.fetchall() == [("2026-11-24", 1, None), (12, 0, "x")]
 
 
-def test_texts_integers_and_nulls_are_mixed_in_a_declared_column(connect):
+def test_timestamp_column_converts_mixed_text_integers_and_nulls(connect):
     connection = connect(detect_types=PARSE_DECLTYPES)
     connection.execute("CREATE TABLE d (m TIMESTAMP)")
     connection.execute("INSERT INTO d VALUES (NULL), (0), ('2026-11-24'), (?)", (NOON,))
@@ -200,7 +200,7 @@ def test_values_are_read_as_they_are_stored_whatever_the_column_says(connect, de
     assert [(*row, type(row[0])) for row in found] == [(*row, type(row[0])) for row in expected]
 
 
-def test_a_null_before_other_values_does_not_decide_about_them(connect):
+def test_null_in_the_first_row_does_not_prevent_later_conversion(connect):
     connection = connect(detect_types=PARSE_DECLTYPES)
     connection.execute("CREATE TABLE d (f BOOLEAN, m TIMESTAMP)")
     connection.execute("INSERT INTO d VALUES (NULL, NULL), (1, '2026-11-24'), (0, '')")
@@ -213,7 +213,7 @@ def test_a_null_before_other_values_does_not_decide_about_them(connect):
 
 
 @pytest.mark.release
-def test_64_mib_of_text_and_of_blob(connect):
+def test_64_mib_text_and_blob_round_trip(connect):
     connection = connect(timeout=100)
     text, blob = "é" * (32 << 20), b"\xff\0" * (32 << 20)
     connection.execute("CREATE TABLE big (t, b)")
@@ -225,21 +225,21 @@ def test_64_mib_of_text_and_of_blob(connect):
 
 
 @pytest.mark.parametrize("columns", [1, 16, 17, 33, 255, 2000])
-def test_wide_rows(connection, columns):
+def test_wide_rows_are_returned_intact(connection, columns):
     query = "SELECT " + ", ".join(f"{n} AS c{n % 10}" for n in range(columns))
     cursor = connection.execute(f"{query} UNION ALL {query}")
     assert len(cursor.description) == columns
     assert cursor.fetchall() == [tuple(range(columns))] * 2
 
 
-def test_a_table_of_2000_columns(connection):
+def test_table_of_2000_columns_round_trips(connection):
     connection.execute(f"CREATE TABLE wide ({', '.join(f'c{n}' for n in range(2000))})")
     connection.execute(f"INSERT INTO wide VALUES ({', '.join(map(str, range(2000)))})")
     assert connection.execute("SELECT * FROM wide").fetchone() == tuple(range(2000))
 
 
 @pytest.mark.parametrize("count", [255, 256, 32766, 40_000])
-def test_as_many_parameters_as_the_engine_can(connection, count):
+def test_tens_of_thousands_of_parameters_are_bound(connection, count):
     query = _in_list(count)
     assert connection.execute(query, range(count)).fetchone() == (count,)
 

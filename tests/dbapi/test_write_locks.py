@@ -65,7 +65,7 @@ def test_a_transaction_that_only_reads_holds_no_lock(holder, lock):
     assert lock() is None
 
 
-def test_the_error_names_the_holder_and_keeps_its_text(single, database, holder, lock):
+def test_busy_error_names_the_lock_holder_in_its_details(single, database, holder, lock):
     with closing(connect(single.addresses, database, busy_timeout=0.01)) as other:
         with pytest.raises(Busy) as caught:
             other.execute("INSERT INTO t VALUES (2)")
@@ -78,7 +78,9 @@ def test_the_error_names_the_holder_and_keeps_its_text(single, database, holder,
 
 
 @pytest.mark.parametrize("state", ["idle", "running", "not reading"])
-def test_the_next_writer_follows_an_ended_holder(single, database, client, holder, lock, state):
+def test_next_writer_gets_the_lock_when_the_holder_is_terminated(
+    single, database, client, holder, lock, state
+):
     if state == "running":
         holder.send(Request.EXEC_SQL, 0, f"{ENDLESS} INSERT INTO t SELECT count(*) FROM c", ())
         wait_until(lambda: lock().idle_seconds is None)
@@ -97,7 +99,7 @@ def test_the_next_writer_follows_an_ended_holder(single, database, client, holde
         assert not client.terminate(ended.session)
 
 
-def test_an_ended_client_learns_it(single, database, client, lock):
+def test_commit_of_a_terminated_holder_raises_connection_lost(single, database, client, lock):
     with closing(connect(single.addresses, database)) as connection:
         connection.executescript("CREATE TABLE t (a)")
         connection.execute(WRITE)
@@ -108,7 +110,7 @@ def test_an_ended_client_learns_it(single, database, client, lock):
         assert connection.execute("SELECT * FROM t").fetchall() == []
 
 
-def test_the_health_has_no_values(client, holder, database):
+def test_health_shows_the_holders_sql_without_values(client, holder, database):
     def locks():
         return [each.sql for each in client.health(5).write_locks if each.database == database]
 
@@ -117,7 +119,7 @@ def test_the_health_has_no_values(client, holder, database):
 
 
 @pytest.mark.parametrize(("seconds", "count"), [(4.0, 0), (6.0, 1)])
-def test_a_lock_that_lasts_gets_a_warning(seconds, count):
+def test_health_warns_of_a_long_held_lock(seconds, count):
     survey = Survey(["a:1"])
     lock = WriteLock("app", 7, "b:2", seconds, 3.0, 0, "BEGIN")
     survey.add(Probe("a:1", "a:1", write_locks=(lock,)))
@@ -140,11 +142,11 @@ def test_a_lock_that_lasts_gets_a_warning(seconds, count):
         ('UPDATE t SET "a" = "text" -- 7', 'UPDATE t SET "a" = ?'),
     ],
 )
-def test_values_are_left_out(sql, shown):
+def test_literals_are_masked_in_displayed_sql(sql, shown):
     assert without_values(sql) == shown
 
 
-def test_behind_the_gate(certificates):
+def test_tls_holder_is_listed_by_address_and_only_operators_may_end_it(certificates):
     """The address is the client's, and only operators may end it."""
     options = certificates.options("client")
     with (

@@ -54,7 +54,9 @@ def assert_is_copied(db, path, progress=None):
 
 
 @pytest.mark.parametrize("fits_a_stream", [True, False])
-def test_the_log_is_compacted_during_the_copy(member, db, tmp_path, monkeypatch, fits_a_stream):
+def test_copy_falls_back_to_a_stream_or_fails_if_the_log_is_compacted(
+    member, db, tmp_path, monkeypatch, fits_a_stream
+):
     ((entry,),) = db.execute("SELECT dqlite_index()")
 
     def is_cut():
@@ -72,13 +74,13 @@ def test_the_log_is_compacted_during_the_copy(member, db, tmp_path, monkeypatch,
             snapshot(db, progress=cut)
 
 
-def test_a_long_log_is_not_read(db, tmp_path, monkeypatch):
+def test_copy_succeeds_without_reading_a_log_that_is_too_long(db, tmp_path, monkeypatch):
     monkeypatch.setattr(base_files, "_MAX_LOG", -1)
     monkeypatch.setattr(base_files, "read_segment_at", None)
     assert_is_copied(db, tmp_path)
 
 
-def test_the_file_has_grown_when_the_copy_continues(member, db, tmp_path, monkeypatch):
+def test_resumed_copy_is_correct_after_the_file_has_grown(member, db, tmp_path, monkeypatch):
     db.execute("INSERT INTO t VALUES (randomblob(300000))")
     checkpoint(member, db)
     db.execute("PRAGMA user_version = 1")  # so the log ends with the first page

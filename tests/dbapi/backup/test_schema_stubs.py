@@ -125,7 +125,7 @@ def test_a_snapshot_has_the_rows_and_the_real_definitions(create, tmp_path, name
     assert query(target, DEFINITIONS) == query(origin, DEFINITIONS)
 
 
-def test_what_cannot_be_computed_is_an_error_not_another_value(tmp_path):
+def test_schema_syntax_of_a_newer_sqlite_raises_only_where_it_is_needed(tmp_path):
     """With syntax that no SQLite has yet."""
     with closing(sqlite3.connect(tmp_path / "future.db", isolation_level=None)) as database:
         database.executescript(
@@ -146,19 +146,19 @@ def test_what_cannot_be_computed_is_an_error_not_another_value(tmp_path):
         restore("127.0.0.1:1", tmp_path / "future.db")  # before it connects
 
 
-def test_a_script_that_only_members_can_run(create):
+def test_load_of_a_script_with_member_functions_suggests_the_sql_command(create):
     script = SCHEMAS["own_function"]
     with pytest.raises(DataError, match="dqlite-py sql URL < SCRIPT"):
         load(create(""), script)
 
 
-def test_the_check_names_what_it_leaves_out(create, tmp_path, caplog):
+def test_dump_check_logs_the_objects_that_it_skips(create, tmp_path, caplog):
     dump(create(SCHEMAS["own_function"] + "; CREATE INDEX j ON t (b)"), tmp_path / "a", check=True)
     assert "collations of t, i (" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["indexes", "generated", "own_function", "own_collation"])
-def test_damage_is_still_found(create, tmp_path, name):
+def test_integrity_check_finds_damage_despite_schema_stubs(create, tmp_path, name):
     """In each page, and in the content of an ordinary index."""
     script = "; CREATE TABLE u (a); CREATE INDEX plain ON u (a); INSERT INTO u VALUES ('needle')"
     dump(create(SCHEMAS[name] + script), tmp_path / "copy.db")
@@ -173,7 +173,7 @@ def test_damage_is_still_found(create, tmp_path, name):
             check_integrity(database)
 
 
-def test_settings_of_a_full_text_table_are_kept(create, tmp_path):
+def test_restore_keeps_the_settings_of_a_full_text_table(create, tmp_path):
     origin = create(SCHEMAS["full_text"])
     dump(origin, tmp_path / "copy.db")
     restore(origin, tmp_path / "copy.db", overwrite=True)
@@ -181,7 +181,7 @@ def test_settings_of_a_full_text_table_are_kept(create, tmp_path):
     assert query(origin, "SELECT rowid FROM t WHERE t MATCH 'a9'") == [(5,)]
 
 
-def test_a_table_of_an_extension(create, tmp_path):
+def test_extension_table_is_dumped_but_not_restored_without_the_extension(create, tmp_path):
     """It is copied with the file; only the extension can read its rows for a restore."""
     origin = create(
         "CREATE VIRTUAL TABLE near USING vec0(v float[2]); INSERT INTO near VALUES (7, '[1, 2]')"
@@ -195,7 +195,7 @@ def test_a_table_of_an_extension(create, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["generated", "own_collation"])
-def test_going_back(create, members, name):
+def test_point_in_time_restore_handles_generated_columns_and_collations(create, members, name):
     origin = create(SCHEMAS[name])
     rows, url = (
         query(origin, "SELECT * FROM t"),

@@ -64,18 +64,18 @@ SUSPECT = Profile(is_undecided=True, is_suspect=True)
         (OUTVOTED, SUSPECT, False),
     ],
 )
-def test_which_follower_is_as_good_a_source_as_the_leader(follower, leader, expected):
+def test_copy_state_decides_whether_a_follower_may_be_the_backup_source(follower, leader, expected):
     assert can_replace_leader(follower, leader) == expected
 
 
 @pytest.mark.parametrize(("leader", "order"), [("", "cudso"), ("d", "dcuso"), ("s", "cdsuo")])
-def test_the_order_of_the_sources(leader, order):
+def test_backup_sources_are_ranked_by_leadership_and_copy_state(leader, order):
     profiles = {"o": OUTVOTED, "s": SUSPECT, "d": DISPUTED, "u": UNCHECKED, "c": CONFIRMED}
     assert "".join(best_first(profiles, leader)) == order
     assert SUSPECT.copy_state is CopyState.DISPUTED
 
 
-def test_copies_that_differ(caplog, tmp_path):
+def test_backup_prefers_the_leader_and_warns_when_copies_differ(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=200, **OPTIONS) as cluster:
         fill(cluster.addresses, cluster.members)
         at = cluster.leader_index()
@@ -100,7 +100,7 @@ def test_copies_that_differ(caplog, tmp_path):
         assert f"the copy at {forged.data_dir} differs" in caplog.text
 
 
-def test_a_suspect_that_leads_is_not_the_source(tmp_path):
+def test_leader_with_a_suspect_copy_is_not_the_backup_source(tmp_path):
     """It can win an election, and lead until it has handed over. Here it never does."""
     launcher = with_constants({"cluster.replica.verifier.MAX_REFUSAL": 0})
     with (
@@ -127,7 +127,9 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
 
 
 @pytest.mark.parametrize("way", ["dump", "restore"])
-def test_a_backup_waits_for_the_comparison_after_a_start(way, monkeypatch, tmp_path):
+def test_backup_waits_until_restarted_members_have_compared_their_copies(
+    way, monkeypatch, tmp_path
+):
     """After a power cut, the member with the wrong copy can win the election."""
     hold, answers = tmp_path / "hold", []
 
@@ -156,7 +158,7 @@ def test_a_backup_waits_for_the_comparison_after_a_start(way, monkeypatch, tmp_p
         assert found == RIGHT
 
 
-def test_a_spare_that_was_a_voter(caplog, tmp_path):
+def test_backup_from_a_spare_or_without_a_leader_warns_of_missing_writes(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=100) as cluster, Client(cluster.addresses) as client:
         wait_for_tokens(cluster.addresses)
         at = cluster.leader_index()

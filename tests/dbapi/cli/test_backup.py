@@ -36,7 +36,7 @@ def count(url, table="book"):
 
 
 @pytest.mark.linux
-def test_there_and_back(run, books, other, tmp_path):
+def test_dump_and_restore_round_trip_with_a_checksum(run, books, other, tmp_path):
     path = tmp_path / "books.db"
     assert run("dump", books, path, "--check").exit_code == exit_status.DONE
     with closing(sqlite3.connect(path)) as database:
@@ -47,12 +47,12 @@ def test_there_and_back(run, books, other, tmp_path):
     assert count(other) == 3
 
 
-def test_a_missing_folder_is_named(run, books, tmp_path):
+def test_dump_error_names_the_missing_folder(run, books, tmp_path):
     done = run("dump", books, tmp_path / "none" / "books.db")
     assert done.stderr == f"dqlite-py: {tmp_path / 'none'}: there is no such folder\n"
 
 
-def test_a_full_disk_is_named(run, books, tmp_path, monkeypatch):
+def test_dump_reports_a_full_disk(run, books, tmp_path, monkeypatch):
     def write(_sink, _piece):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -61,7 +61,7 @@ def test_a_full_disk_is_named(run, books, tmp_path, monkeypatch):
 
 
 @pytest.mark.linux
-def test_only_files_are_replaced(run, books, tmp_path):
+def test_dump_refuses_a_pipe_and_follows_a_symbolic_link(run, books, tmp_path):
     """A rename would put a file in the place of a pipe, of /dev/null or of a link."""
     pipe, link, file = tmp_path / "pipe", tmp_path / "newest.db", tmp_path / "monday.db"
     os.mkfifo(pipe)
@@ -75,7 +75,7 @@ def test_only_files_are_replaced(run, books, tmp_path):
     assert file.stat().st_size > 0
 
 
-def test_interrupted_before_the_checksum(run, books, other, tmp_path, monkeypatch):
+def test_interrupted_dump_leaves_no_stale_checksum(run, books, other, tmp_path, monkeypatch):
     """The old checksum must not accuse the new copy."""
     path = tmp_path / "monday.db"
     assert run("dump", books, path).exit_code == exit_status.DONE
@@ -88,7 +88,7 @@ def test_interrupted_before_the_checksum(run, books, other, tmp_path, monkeypatc
     assert count(other) == 2
 
 
-def test_a_changed_file_is_refused(run, books, other, tmp_path):
+def test_restore_refuses_a_file_that_fails_its_checksum(run, books, other, tmp_path):
     path = tmp_path / "books.db"
     run("dump", books, path)
     with path.open("ab") as file:
@@ -98,7 +98,7 @@ def test_a_changed_file_is_refused(run, books, other, tmp_path):
     assert len(done.stderr.splitlines()) == 1
 
 
-def test_a_full_database_is_kept_without_overwrite(run, books, tmp_path):
+def test_load_into_a_non_empty_database_needs_overwrite(run, books, tmp_path):
     script = tmp_path / "words.sql"
     script.write_text("CREATE TABLE word (text); INSERT INTO word VALUES ('one'), ('two');")
     assert run("load", books, script).exit_code == exit_status.FAILED
@@ -108,7 +108,7 @@ def test_a_full_database_is_kept_without_overwrite(run, books, tmp_path):
 
 
 @pytest.mark.linux
-def test_a_script_from_a_pipe(run, other, tmp_path):
+def test_load_reads_a_script_from_a_named_pipe(run, other, tmp_path):
     pipe = tmp_path / "words\x1b[31m.sql"
     os.mkfifo(pipe)
     script = "CREATE TABLE word (text); INSERT INTO word VALUES ('Köln');"
@@ -122,7 +122,7 @@ def test_a_script_from_a_pipe(run, other, tmp_path):
     assert "a pipe" in run("load", other, pipe, "--separator", ",").stderr
 
 
-def test_a_batch_without_rows_is_refused(run, other, tmp_path):
+def test_batch_size_zero_is_refused(run, other, tmp_path):
     script = tmp_path / "words.sql"
     script.write_text("CREATE TABLE word (text); INSERT INTO word VALUES ('one');")
     assert run("load", other, script, "--batch", 0).exit_code == exit_status.USAGE
@@ -135,7 +135,7 @@ def test_an_unknown_database_is_an_error(run, url, tmp_path):
 
 
 @pytest.mark.linux
-def test_interrupted_it_goes_on(run, other, tmp_path):
+def test_restore_resumes_after_ctrl_c(run, other, tmp_path):
     path = tmp_path / "many.db"
     with closing(sqlite3.connect(path)) as database:
         database.execute("CREATE TABLE book (id INTEGER PRIMARY KEY, title)")
@@ -168,7 +168,7 @@ def test_interrupted_it_goes_on(run, other, tmp_path):
         "\r\nAlgorithm  Hash  Path\r\n---------  ----  ----\r\nSHA256  {1}  C:\\words.sql\r\n",
     ],
 )
-def test_forms_of_a_checksum_file(run, other, tmp_path, form):
+def test_common_checksum_file_formats_are_verified(run, other, tmp_path, form):
     script = tmp_path / "words.sql"
     script.write_text("CREATE TABLE word (text); INSERT INTO word VALUES ('one');")
     found = hashlib.sha256(script.read_bytes()).hexdigest()

@@ -16,6 +16,6 @@ def test_bench_prints_five_figures_and_drops_its_table(run, url):
     assert run("sql", url, "SELECT name FROM sqlite_master", "--format", "json").stdout == "[]\n"
 
 
-def test_bench_is_hidden(run):
+def test_bench_is_not_listed_in_the_help(run):
     listed = run("--help").stdout
     assert ("doctor" in listed, "bench" in listed) == (True, False)

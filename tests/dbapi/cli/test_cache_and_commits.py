@@ -34,7 +34,7 @@ def member():
         yield cluster.members[0]
 
 
-def test_status_has_the_cache(run, member):
+def test_json_status_reports_cache_statistics(run, member):
     done = run("cluster", "status", member.address, "--json", "--timeout", 10)
     state = json.loads(done.stdout)
     cache = state["members"][0]["cache"]
@@ -45,21 +45,21 @@ def test_status_has_the_cache(run, member):
 
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",)], ids=["status", "doctor"])
-def test_people_see_the_cache(run, member, command):
+def test_status_and_doctor_print_cache_statistics(run, member, command):
     done = run(*command, member.address, "--timeout", 10)
     (line,) = (each for each in done.stdout.splitlines() if f"cache of {member.address}" in each)
     assert " of 1 MiB, " in line
     assert "% misses" in line
 
 
-def test_the_page_and_the_metrics_have_the_cache(member):
+def test_status_page_and_metrics_report_cache_statistics(member):
     with served(member.address) as site:
         size = f'dqlite_cache_size_bytes{{node="{member.address}"}} 1.048576e+06'
         wait_until(lambda: size in ask(site, "/metrics")[2] and " of 1 MiB<" in ask(site, "/")[2])
         assert "dqlite_cache_misses_total{" in ask(site, "/metrics")[2]
 
 
-def test_how_a_large_commit_is_shown(member):
+def test_progress_of_a_large_commit_appears_in_all_status_outputs(member):
     with Client(member.address) as client:
         commit = LargeCommit(7, "<b>\x1b", 1_200_000_000, 3_000_000_000)
         health = replace(client.health(10), commits=(commit,))
@@ -77,7 +77,7 @@ def test_how_a_large_commit_is_shown(member):
     assert values["dqlite_commit_size_bytes"] == commit.size
 
 
-def test_nobody_is_advised_to_end_a_commit_that_is_under_way():
+def test_health_does_not_advise_terminating_a_running_commit():
     locks = tuple(WriteLock(f"d{n}", n, "h2:1", 60.0, None, 0, "COMMIT") for n in (7, 8))
     survey = Survey(["h1:1"])
     survey.add(Probe("h1:1", "h1:1", write_locks=locks, commits=(LargeCommit(7, "d7", 1, 2),)))

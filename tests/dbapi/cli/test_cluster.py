@@ -44,7 +44,7 @@ def states(done):
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_status_of_a_healthy_cluster(run, url, dqlite_cluster):
+def test_json_status_reports_a_healthy_cluster(run, url, dqlite_cluster):
     done = run("cluster", "status", url, "--json", "--read", "--timeout", 10)
     (state,) = states(done)
     assert done.exit_code == HEALTHY
@@ -55,7 +55,7 @@ def test_status_of_a_healthy_cluster(run, url, dqlite_cluster):
     assert all(member["round_trip_ms"] > 0 for member in state["members"])
 
 
-def test_status_for_people(run, url, dqlite_cluster):
+def test_status_table_lists_all_members(run, url, dqlite_cluster):
     done = run("cluster", "status", url, "--timeout", 10)
     assert done.exit_code == HEALTHY
     for address in dqlite_cluster.addresses:
@@ -70,7 +70,7 @@ def test_status_in_a_narrow_terminal_has_whole_addresses(run, url, dqlite_cluste
     assert all(address in done.stdout for address in dqlite_cluster.addresses)
 
 
-def test_addresses_as_they_are_typed(run, single):
+def test_address_arguments_ignore_white_space_but_must_match_a_member(run, single):
     (address,) = single.addresses
     port = address.rpartition(":")[2]
     done = run("cluster", "ready", f"localhost:{port}", "--timeout", 10)
@@ -80,7 +80,7 @@ def test_addresses_as_they_are_typed(run, single):
     assert done.stdout == f"{address} is the leader\n", done.stderr
 
 
-def test_status_while_members_die_and_return(run, work, url, dqlite_cluster):
+def test_status_exit_code_follows_member_failures_and_recovery(run, work, url, dqlite_cluster):
     leader = dqlite_cluster.leader_index()
     first, second = (number for number in range(3) if number != leader)
     dqlite_cluster.kill(first)
@@ -110,7 +110,7 @@ def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
 
 @pytest.mark.release
 @pytest.mark.root
-def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, work, tmp_path):
+def test_partitioned_voter_is_reachable_but_reported_unavailable(run, work, tmp_path):
     with ExitStack() as stack:
         network = stack.enter_context(Network(3))
         stack.enter_context(network.inside())
@@ -137,7 +137,7 @@ def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, work, tm
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])
-def test_watch_ends_with_the_last_state(run, url, flags):
+def test_watch_repeats_the_status_and_exits_with_the_last_state(run, url, flags):
     done = run("cluster", "status", url, *WATCH, *flags)
     assert done.exit_code == HEALTHY
     assert done.stdout.count('"voters":' if flags else "round trip") == 3
@@ -157,7 +157,7 @@ def test_watch_reports_changes(run, url, dqlite_cluster, monkeypatch):
     assert "unreachable" in done.stdout
 
 
-def test_roles_weights_and_leadership(work, url, dqlite_cluster):
+def test_commands_change_weight_leader_and_role(work, url, dqlite_cluster):
     follower = dqlite_cluster.members[(dqlite_cluster.leader_index() + 1) % 3]
     work("cluster", "weight", url, follower.address, 7)
     patience = 10  # members that the test before has started together take over half a second later
@@ -171,7 +171,7 @@ def test_roles_weights_and_leadership(work, url, dqlite_cluster):
         assert client.leader() != follower.address
 
 
-def test_a_member_leaves_and_comes_back(work, url, dqlite_cluster):
+def test_member_can_be_removed_and_added_again(work, url, dqlite_cluster):
     follower = dqlite_cluster.members[(dqlite_cluster.leader_index() + 1) % 3]
     work("cluster", "remove", url, follower.id)
     with Client(dqlite_cluster.addresses) as client:
@@ -190,7 +190,7 @@ def test_a_member_leaves_and_comes_back(work, url, dqlite_cluster):
         (("add", "1", "127.0.0.1:1"), exit_status.UNAVAILABLE),
     ],
 )
-def test_what_is_refused(run, url, words, status):
+def test_invalid_cluster_commands_fail_with_one_line(run, url, words, status):
     command, *rest = words
     started = time.monotonic()
     done = run("cluster", command, url, *rest)

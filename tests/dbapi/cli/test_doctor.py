@@ -17,7 +17,7 @@ def advice(done):
     return done.stdout.partition("## Advice")[2]
 
 
-def test_it_reports_versions_and_the_cluster(run, url, cluster):
+def test_doctor_reports_versions_and_the_leader(run, url, cluster):
     directory = cluster.members[0].data_dir
     done = run("doctor", url, "--data-dir", directory, "--timeout", 10)
     assert dqlite_dbapi.__version__ in done.stdout
@@ -27,7 +27,7 @@ def test_it_reports_versions_and_the_cluster(run, url, cluster):
     assert done.exit_code == (exit_status.DONE if "- none" in advice(done) else exit_status.FAILED)
 
 
-def test_it_names_large_tables_without_statistics(run, url):
+def test_doctor_names_large_tables_without_statistics(run, url):
     with closing(dqlite_dbapi.connect(url)) as connection:
         connection.executescript(
             f"{ORDERS}; {add_rows(9000)}; CREATE TABLE few (a UNIQUE, b UNIQUE)"
@@ -37,7 +37,7 @@ def test_it_names_large_tables_without_statistics(run, url):
     assert "- statistics" not in run("doctor", url, "--timeout", 10).stdout
 
 
-def test_it_reports_no_secret(run, url):
+def test_doctor_prints_no_password(run, url):
     secret = "correct-horse"
     done = run("doctor", f"{url}?tls_key_password={secret}&slow_query=3", "--timeout", 10)
     assert "tls_key_password" in done.stdout
@@ -46,7 +46,7 @@ def test_it_reports_no_secret(run, url):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", ["one", "lost"])
-def test_quorum_advice(run, size, single, dqlite_cluster):
+def test_doctor_warns_of_a_single_voter_or_a_lost_member(run, size, single, dqlite_cluster):
     if size == "one":
         done = run("doctor", single.addresses[0], "--timeout", 10)
         assert "- quorum:" in advice(done)
@@ -59,7 +59,7 @@ def test_quorum_advice(run, size, single, dqlite_cluster):
 
 
 @pytest.mark.parametrize("state", ["missing", "empty", "unreadable", "open to others", "put aside"])
-def test_advice_on_a_directory(run, tmp_path, state):
+def test_data_directory_problems_get_advice(run, tmp_path, state):
     directory = tmp_path / "member"
     if state != "missing":
         directory.mkdir(mode=0o700)
@@ -78,12 +78,12 @@ def test_advice_on_a_directory(run, tmp_path, state):
 
 
 @pytest.mark.parametrize(("mode", "is_open"), [(0o2770, False), (0o2775, True), (0o770, True)])
-def test_a_volume_that_belongs_to_the_group_of_a_pod(run, tmp_path, mode, is_open):
+def test_group_access_is_accepted_only_on_a_setgid_volume(run, tmp_path, mode, is_open):
     tmp_path.chmod(mode)
     assert ("chmod" in advice(run("doctor", "--data-dir", tmp_path))) == is_open
 
 
-def test_a_name_is_no_markup(run, tmp_path):
+def test_paths_in_advice_are_quoted_for_markdown(run, tmp_path):
     directory = tmp_path / "__init__<b>"
     assert f"there is no directory `{directory}`" in advice(run("doctor", "--data-dir", directory))
 

@@ -21,7 +21,7 @@ def terminal(monkeypatch):
     monkeypatch.setattr(drop, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
 
 
-def test_a_script_needs_yes(run, books, database, exists):
+def test_drop_without_a_terminal_needs_the_yes_flag(run, books, database, exists):
     refused = run("drop-database", books, database, text=f"{database}\n")
     assert (refused.exit_code, exists()) == (64, True)
     assert "needs --yes" in refused.stderr
@@ -31,7 +31,9 @@ def test_a_script_needs_yes(run, books, database, exists):
 
 
 @pytest.mark.parametrize("answer", ["y\n", "\n", ""])
-def test_the_name_has_to_be_typed(run, books, database, exists, terminal, answer):
+def test_drop_is_confirmed_only_by_typing_the_database_name(
+    run, books, database, exists, terminal, answer
+):
     assert run("drop-database", books, database, text=answer).exit_code != 0
     assert exists()
     done = run("drop-database", books, database, text=f"{database}\n")
@@ -39,7 +41,7 @@ def test_the_name_has_to_be_typed(run, books, database, exists, terminal, answer
     assert f"'{database}' (8,192 bytes) from 127.0.0.1:" in done.stderr
 
 
-def test_the_url_alone_names_no_database(run, books, exists, monkeypatch):
+def test_drop_needs_a_database_name_besides_the_url(run, books, exists, monkeypatch):
     assert run("drop-database", books, "--yes").exit_code == 64
     monkeypatch.setenv("DQLITE_URL", books)
     assert run("drop-database", "--yes").exit_code == 64
@@ -47,13 +49,13 @@ def test_the_url_alone_names_no_database(run, books, exists, monkeypatch):
     assert exists()
 
 
-def test_the_url_names_another_database(run, books, exists):
+def test_drop_is_refused_if_the_url_names_another_database(run, books, exists):
     refused = run("drop-database", books, "other", "--yes")
     assert (refused.exit_code, exists()) == (64, True)
     assert "URL names the database" in refused.stderr
 
 
-def test_a_missing_database(run, url, database):
+def test_dropping_a_missing_database_fails_without_if_exists(run, url, database):
     assert run("drop-database", url, database, "--yes").exit_code == 1
     assert run("drop-database", url, database, "--yes", "--if-exists").exit_code == 0
 

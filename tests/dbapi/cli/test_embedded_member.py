@@ -16,7 +16,7 @@ from tests.support.directories import member_pid, url_in
 pytestmark = pytest.mark.slow
 
 
-def test_commands_need_nothing_running(run, data_dir, tmp_path):
+def test_commands_start_the_member_of_a_dir_url_themselves(run, data_dir, tmp_path):
     url = url_in(data_dir)
     assert run("sql", url, "CREATE TABLE t AS SELECT 'tea' AS a").exit_code == DONE
     assert member_pid(data_dir) is None
@@ -32,7 +32,9 @@ def test_commands_need_nothing_running(run, data_dir, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["ready", "status"])
-def test_a_check_waits_for_the_member_that_it_has_started(run, data_dir, monkeypatch, command):
+def test_ready_and_status_wait_for_the_member_that_they_started(
+    run, data_dir, monkeypatch, command
+):
     health, checks = Client.health, []
 
     def behind_at_first(client, *arguments, **options):

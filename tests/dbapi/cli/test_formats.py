@@ -49,20 +49,20 @@ def rendered(text):
     ]
 
 
-def test_csv_and_json_are_exact():
+def test_csv_and_json_preserve_any_text():
     assert cells(written("csv", TEXTS))[1:] == TEXTS
     assert [row["text"] for row in json.loads(written("json", TEXTS))] == TEXTS
 
 
-def test_each_column_has_a_key_of_its_own():
+def test_duplicate_column_names_get_unique_keys():
     assert formats.unique(["a", "a", "a:2", "a"]) == ["a", "a:3", "a:2", "a:4"]
 
 
-def test_markdown_shows_each_text():
+def test_markdown_table_renders_any_text_literally():
     assert rendered(written("md", TEXTS))[1:] == list(map(printable, TEXTS))
 
 
-def test_a_message_in_markdown_shows_each_word():
+def test_markdown_message_renders_any_text_literally():
     for text in TEXTS:
         line = formats.markdown_message(f"a{text}z")
         shown = "".join(each.content for each in MarkdownIt().parseInline(line)[0].children)
@@ -71,7 +71,7 @@ def test_a_message_in_markdown_shows_each_word():
     assert formats.markdown_message(advice) == advice
 
 
-def test_a_table_larger_than_its_memory(monkeypatch):
+def test_table_beyond_the_memory_limit_is_complete_and_aligned(monkeypatch):
     monkeypatch.setattr(formats, "_MAX_IN_MEMORY", 100)
     lines = written("table", TEXTS).splitlines()
     assert len(set(map(formats.width, lines))) == 1
@@ -87,13 +87,13 @@ def test_plain_csv_warns_of_a_formula_once(formula, capsys):
     assert "`spreadsheet`" in note
 
 
-def test_negative_numbers_are_no_formulas(capsys):
+def test_negative_numbers_are_not_treated_as_formulas(capsys):
     plain = cells(written("csv", HARMLESS))
     assert cells(written("spreadsheet", HARMLESS).removeprefix("\ufeff")) == plain
     assert capsys.readouterr().err == ""
 
 
-def test_a_spreadsheet_gets_no_formula(capsys):
+def test_spreadsheet_format_escapes_formulas(capsys):
     texts = ["=name", *FORMULAS, *TEXTS]
     text = written("spreadsheet", texts[1:], texts[0])
     assert text.startswith("\ufeff")
@@ -115,7 +115,7 @@ def test_a_progress_bar_shows_names_as_they_are(monkeypatch):
     assert "\x1b[8m" not in screen.getvalue()
 
 
-def test_a_message_keeps_a_command_and_stays_short(run, url):
+def test_error_messages_keep_commands_verbatim_and_are_truncated(run, url):
     hint = "use overwrite=True, or `link 'a  b' 'dqlite://h/db?foreign_keys=True'`"
     text, _ = exit_status.explain(dqlite_dbapi.DataError("no", hint=hint))
     assert hint.replace("overwrite=True", "--overwrite") in text
@@ -176,7 +176,7 @@ def test_the_shell_writes_whole_values_to_pipes_and_files(url, tmp_path):
     ("line", "encoding"),
     [("table_format = CSV", "utf-8"), ("multi_line", "utf-8"), ("multi_line = True", "utf-16")],
 )
-def test_a_mistake_in_the_settings_is_one_line(url, tmp_path, line, encoding):
+def test_invalid_shell_config_fails_with_one_line(url, tmp_path, line, encoding):
     file = tmp_path / "dqlite-py" / "config"
     file.parent.mkdir()
     file.write_text(f"[main]\n{line}\n", encoding)

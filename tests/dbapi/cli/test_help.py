@@ -28,7 +28,7 @@ EXAMPLES = sorted(
 )
 
 
-def test_the_reference_is_what_the_definitions_say():
+def test_command_reference_page_is_up_to_date():
     page = commandpage.PAGE.read_text(encoding="utf-8")
     assert page == commandpage.updated(page), f"run `{commandpage.UPDATE}`"
 
@@ -56,7 +56,7 @@ def test_every_value_has_a_name_and_every_number_a_default():
     assert [name for name in numbers if not values[name].show_default] == []
 
 
-def test_a_default_in_words_is_shown_like_any_other():
+def test_text_defaults_are_shown_without_parentheses():
     shown = " ".join(commandpage.rendered().split())
     assert "[default: UTF-8]" in shown
     assert "[default: (" not in shown
@@ -68,7 +68,7 @@ def test_no_summary_is_cut_off_in_a_list_of_commands():
 
 
 @pytest.mark.parametrize("line", EXAMPLES)
-def test_an_example_is_accepted(line, tmp_path, monkeypatch):
+def test_help_examples_parse(line, tmp_path, monkeypatch):
     """Its words are parsed, up to the point at which the command would run."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DQLITE_URL", "dqlite://127.0.0.1:9001/app")

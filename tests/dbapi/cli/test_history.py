@@ -53,7 +53,7 @@ def orders(url):
 
 
 @pytest.mark.parametrize("mistake", ["DELETE FROM orders WHERE id <= 150", "DROP TABLE orders"])
-def test_a_mistake_is_taken_back(run, orders, mistake):
+def test_restore_at_a_time_brings_back_deleted_rows_and_dropped_tables(run, orders, mistake):
     """In the middle of work, with the commands of the page."""
     expected = execute(orders, "SELECT * FROM orders")
     execute(orders, "CREATE TABLE other (a)", mistake, "INSERT INTO other VALUES (1)")
@@ -68,7 +68,7 @@ def test_a_mistake_is_taken_back(run, orders, mistake):
     assert execute(orders, "SELECT a FROM other") == [(1,)]
 
 
-def test_rows_without_a_key(run, url):
+def test_rows_without_a_key_are_restored_only_once(run, url):
     """They come back once."""
     execute(url, "CREATE TABLE t (a, rowid)", "INSERT INTO t VALUES (1, 1), (1, 1), (2, 5)")
     moment = format_time(time.time())
@@ -79,7 +79,7 @@ def test_rows_without_a_key(run, url):
     assert execute(url, "SELECT * FROM t ORDER BY a") == [(1, 1), (1, 1), (2, 5)]
 
 
-def test_every_value_comes_back(run, url):
+def test_table_restore_preserves_unusual_values_and_the_sequence(run, url):
     """Also those that SQL text, a pipe or a terminal would change; and keys stay used."""
     execute(
         url,
@@ -99,7 +99,7 @@ def test_every_value_comes_back(run, url):
     assert execute(url, "SELECT seq FROM sqlite_sequence") == [(12,)]
 
 
-def test_a_whole_database(run, orders, tmp_path):
+def test_restore_at_a_time_writes_the_past_database_to_a_file(run, orders, tmp_path):
     expected, moment = execute(orders, "SELECT * FROM orders"), format_time(time.time())
     execute(orders, "UPDATE orders SET text = ''")
     done = run("restore", orders, tmp_path / "then.db", "--at", moment, "--check")
@@ -119,7 +119,7 @@ def test_a_whole_database(run, orders, tmp_path):
         (["--at", "now", "--sql", "SELECT 1; SELECT 2"], "one statement at a time"),
     ],
 )
-def test_what_cannot_be_given(run, orders, tmp_path, words, text):
+def test_impossible_restore_fails_with_one_line(run, orders, tmp_path, words, text):
     # Most members learn of a commit with the next one.
     execute(orders, "CREATE VIRTUAL TABLE pages USING fts5 (text)", "CREATE TABLE other (a)")
     done = run("restore", orders, tmp_path / "then.db", *words)
@@ -142,7 +142,9 @@ def test_what_cannot_be_given(run, orders, tmp_path, words, text):
         ([".", "--at", "now"], "add --private or --address"),
     ],
 )
-def test_what_is_there_stays(run, orders, tmp_path, monkeypatch, words, text):
+def test_wrong_restore_arguments_leave_an_existing_file_unchanged(
+    run, orders, tmp_path, monkeypatch, words, text
+):
     """A file is neither replaced nor copied into the cluster by a wrong combination."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "backup.db").write_text("precious")
@@ -154,7 +156,7 @@ def test_what_is_there_stays(run, orders, tmp_path, monkeypatch, words, text):
     ]
 
 
-def test_a_query_shows_any_text(run, orders):
+def test_query_of_a_past_state_escapes_invalid_utf8(run, orders):
     sql = "SELECT CAST(x'ff41' AS TEXT) AS t"
     assert "\\udcffA" in run("restore", orders, "--at", "now", "--sql", sql).stdout
 
@@ -174,26 +176,26 @@ def test_an_endless_query_can_be_interrupted(run, orders, monkeypatch):
     assert done.exit_code == exit_status.INTERRUPTED
 
 
-def test_a_time_to_come_is_reported(run, orders):
+def test_restore_warns_of_a_time_in_the_future(run, orders):
     done = run("restore", orders, "--at", "2999-01-01", "--sql", "SELECT 1")
     assert "is in the future" in done.stderr
 
 
-def test_now_is_after_a_commit_by_a_clock_that_is_ahead(run, orders, monkeypatch):
+def test_restore_at_now_has_all_commits_if_the_local_clock_is_behind(run, orders, monkeypatch):
     """Else the last minutes would be missing in a cluster that is restored."""
     monkeypatch.setattr(time, "time", lambda now=time.time: now() - 600)
     shown = run("restore", orders, "--at", "now", "--sql", "SELECT count(*) FROM orders")
     assert "| 200 " in shown.stdout, shown.stderr
 
 
-def test_a_folder_without_an_archive_is_not_intact(run, tmp_path):
+def test_history_reports_a_folder_without_an_archive(run, tmp_path):
     done = run("history", tmp_path, "--check")
     assert done.exit_code == exit_status.FAILED
     assert f"{tmp_path} contains no archive" in done.stderr
     assert f"{tmp_path} has no history" in run("history", tmp_path).stderr
 
 
-def test_times_as_people_write_them():
+def test_absolute_relative_and_clock_times_are_parsed():
     now = time.time()
     assert parse_time(format_time(now)) == pytest.approx(now, abs=1e-5)
     assert parse_time("2h") == pytest.approx(now - 7200, abs=5)
@@ -205,7 +207,7 @@ def test_times_as_people_write_them():
             parse_time(wrong)
 
 
-def test_the_hour_that_comes_twice(monkeypatch):
+def test_times_round_trip_at_the_end_of_daylight_saving_time(monkeypatch):
     """Times are shown with their zone, so they can be copied in both."""
     monkeypatch.setenv("TZ", "Europe/Berlin")
     time.tzset()

@@ -29,32 +29,32 @@ def without_extra():
     return run
 
 
-def test_all_help_is_there_without_the_extra(without_extra):
+def test_help_works_without_the_cli_extra(without_extra):
     done = without_extra("from tests.support import commandpage; print(commandpage.rendered())")
     assert done.stdout.strip() == commandpage.rendered().strip()
 
 
-def test_status_needs_no_extra(without_extra, url):
+def test_status_works_without_the_cli_extra(without_extra, url):
     code = "from dqlite_dbapi.__main__ import main; main()"
     done = without_extra(code, "cluster", "status", url, "--timeout", "10")
     assert done.returncode == exit_status.DONE, done.stderr
     assert "healthy: 3 of 3 voters, 2 needed, survives the loss of 1" in done.stdout
 
 
-def test_what_needs_the_extra_says_how_to_install_it(without_extra, url):
+def test_command_that_needs_the_cli_extra_says_how_to_install_it(without_extra, url):
     done = without_extra("from dqlite_dbapi.__main__ import main; main()", "serve-status", url)
     assert done.returncode == exit_status.USAGE
     assert "dqlite-python[cli]" in done.stderr
     assert len(done.stderr.splitlines()) == 1
 
 
-def test_as_a_module():
+def test_running_the_package_as_a_module_prints_the_version():
     command = [sys.executable, "-m", "dqlite_dbapi", "--version"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout.strip()) == (0, dqlite_dbapi.__version__)
 
 
-def test_every_command_with_a_url_uses_the_variable():
+def test_every_url_argument_falls_back_to_the_environment():
     """`DQLITE_URL` works wherever a URL can be given."""
     without = [
         context.command_path
@@ -89,7 +89,7 @@ def test_the_error_names_the_file_that_is_missing_not_the_url(run, url, monkeypa
     assert "missing.csv" in done.stderr
 
 
-def test_a_url_from_the_variable_is_no_name_of_a_file(run, url, monkeypatch, tmp_path):
+def test_dump_does_not_take_a_dash_for_a_file_name(run, url, monkeypatch, tmp_path):
     monkeypatch.setenv("DQLITE_URL", url)
     monkeypatch.chdir(tmp_path)
     assert "Missing argument 'FILE'" in run("dump", "-").stderr
@@ -97,7 +97,7 @@ def test_a_url_from_the_variable_is_no_name_of_a_file(run, url, monkeypatch, tmp
     assert list(tmp_path.iterdir()) == []
 
 
-def test_sql_needs_no_extra(run, url, monkeypatch):
+def test_sql_works_without_the_cli_extra(run, url, monkeypatch):
     for package in ("cli_helpers", "litecli", "prometheus_client", "rich"):
         monkeypatch.setitem(sys.modules, package, None)
     done = run("sql", url, "SELECT 1 AS n, '日本' AS country")

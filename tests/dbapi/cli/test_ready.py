@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 SECRET = "the-secret-of-these-three-members"
 
 
-def test_it_waits_until_members_have_started_and_vote(run, addresses, tmp_path, monkeypatch):
+def test_ready_waits_until_members_have_started_and_vote(run, addresses, tmp_path, monkeypatch):
     (tmp_path / "secret").touch(0o600)
     (tmp_path / "secret").write_text(SECRET)
     monkeypatch.setenv("DQLITE_SECRET_FILE", str(tmp_path / "secret"))
@@ -41,7 +41,7 @@ def test_it_waits_until_members_have_started_and_vote(run, addresses, tmp_path, 
             assert (client.health(10).voters, client.profile().is_founding) == (3, False)
 
 
-def test_it_gives_up_with_the_last_reason(run, addresses):
+def test_ready_times_out_with_the_last_reason(run, addresses):
     done = run("cluster", "ready", addresses[0], "--wait", 0.1)
     assert done.exit_code == FAILED
     assert done.stdout == f"{addresses[0]} is not ready: cannot connect: Connection refused\n"
@@ -56,5 +56,5 @@ def test_a_refused_login_ends_the_wait(run):
 
 
 @pytest.mark.parametrize("seconds", ["-1", "nan", "inf", "soon"])
-def test_a_bad_time_is_wrong_usage(run, addresses, seconds):
+def test_invalid_wait_time_is_a_usage_error(run, addresses, seconds):
     assert run("cluster", "ready", addresses[0], "--wait", seconds).exit_code == USAGE

@@ -52,7 +52,7 @@ def test_the_commands_show_the_release(run, single):
     assert f", release {__version__}" in run("doctor", address, "--timeout", 30).stdout
 
 
-def test_members_that_report_no_release_get_no_number(cluster, monkeypatch):
+def test_members_that_report_no_release_are_shown_as_unknown(cluster, monkeypatch):
     """One has a profile without it, as in 0.1.0; one has none, as those of other programs."""
     earlier, foreign, usual = cluster.addresses
     ask = membership.profile

@@ -28,7 +28,7 @@ def make(file):
         old.commit()
 
 
-def test_link_moves_the_data(run, url, tmp_path):
+def test_link_moves_a_sqlite_file_into_the_cluster(run, url, tmp_path):
     file = tmp_path / "app.db"
     make(file)
     done = run("link", file, url)
@@ -48,7 +48,7 @@ def test_link_follows_a_symbolic_link(run, url, tmp_path):
     assert read_link(tmp_path / "real.db") == read_link(tmp_path / "app.db") == url
 
 
-def test_link_on_the_next_machine(run, books, tmp_path):
+def test_link_to_an_existing_database_needs_no_local_file(run, books, tmp_path):
     assert run("link", tmp_path / "app.db", books).exit_code == DONE
     assert read_link(tmp_path / "app.db") == books
     assert run("link", tmp_path / "app.db", books).exit_code == DONE
@@ -63,7 +63,7 @@ def test_a_dump_does_not_replace_a_link(run, books, tmp_path):
     assert read_link(file) == books
 
 
-def test_link_keeps_both_if_both_have_tables(run, books, tmp_path):
+def test_link_is_refused_if_file_and_cluster_both_have_tables(run, books, tmp_path):
     file = tmp_path / "app.db"
     make(file)
     done = run("link", file, books)
@@ -127,21 +127,21 @@ def test_no_write_is_lost_during_and_after_link(run, url, tmp_path, monkeypatch,
     assert f"still open in process {write_elsewhere.pid}," in done.stderr
 
 
-def test_restore_keeps_the_locks_of_its_process(url, tmp_path, write_elsewhere):
+def test_restore_keeps_its_process_locks_on_the_source_file(url, tmp_path, write_elsewhere):
     with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as own:
         own.execute("BEGIN IMMEDIATE")
         restore(url, tmp_path / "app.db")
         assert write_elsewhere() == "database is locked"
 
 
-def test_link_refuses_other_files(run, url, tmp_path):
+def test_link_refuses_a_file_that_is_not_a_database(run, url, tmp_path):
     (tmp_path / "notes").write_text("text " * 500)
     done = run("link", tmp_path / "notes", url)
     assert done.exit_code == FAILED
     assert "not a database" in done.stderr
 
 
-def test_run_never_replaces_data(run, url, tmp_path):
+def test_run_refuses_to_replace_a_sqlite_file_with_a_link(run, url, tmp_path):
     file, url = tmp_path / "my app.db", f"{url}?timeout=20&foreign_keys=true"
     make(file)
     done = run("run", "--link", f"{file}={url}", "true")
@@ -149,7 +149,7 @@ def test_run_never_replaces_data(run, url, tmp_path):
     assert re.search("`(.*)`", done.stderr)[1] == shlex.join(["dqlite-py", "link", str(file), url])
 
 
-def test_run_explains_what_is_wrong(run):
+def test_run_reports_a_bad_link_or_a_missing_program(run):
     assert run("run", "--link", "app.db", "true").exit_code == USAGE
     assert run("run", "no-such-program").exit_code == FAILED
     assert "run python FILE" in run("run", "no-such-program.py").stderr

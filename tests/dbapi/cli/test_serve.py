@@ -37,7 +37,7 @@ def metrics(site):
     }
 
 
-def test_health_of_a_healthy_cluster(site, cluster):
+def test_probes_and_metrics_report_a_healthy_cluster(site, cluster):
     assert until(site, "/readyz", 200) == "ok\n"
     assert ask(site, "/livez")[0] == 200
 
@@ -65,7 +65,7 @@ def test_the_size_of_a_directory_includes_folders(tmp_path):
     assert 2 << 20 <= found["dqlite_data_dir_bytes"] < 3 << 20
 
 
-def test_days_left_of_certificates(certificates):
+def test_metrics_report_days_until_certificates_expire(certificates):
     with LocalCluster(1, tls=certificates.member()) as cluster:
         (address,) = cluster.addresses
         options = urlencode(certificates.options())
@@ -76,7 +76,7 @@ def test_days_left_of_certificates(certificates):
 
 
 @pytest.mark.release
-def test_it_reports_when_nobody_leads(dqlite_cluster):
+def test_readyz_and_metrics_report_a_lost_quorum(dqlite_cluster):
     with served(",".join(dqlite_cluster.addresses)) as site:
         until(site, "/readyz", 200)
         first = dqlite_cluster.leader_index()
@@ -113,7 +113,7 @@ def test_it_reports_when_nobody_leads(dqlite_cluster):
         ("GET", "/", {"Host": "?"}, 421),
     ],
 )
-def test_what_is_answered(site, method, path, headers, status):
+def test_responses_have_the_right_status_and_security_headers(site, method, path, headers, status):
     found, sent, body = ask(site, path, method, **headers)
     assert found == status
     assert "unsafe-inline" not in sent["Content-Security-Policy"]
@@ -122,7 +122,7 @@ def test_what_is_answered(site, method, path, headers, status):
     assert (body == "") is (method == "HEAD")
 
 
-def test_only_the_page_ends_statements(cluster):
+def test_cancel_endpoint_refuses_requests_not_from_the_status_page(cluster):
     with served(",".join(cluster.addresses), "--allow-cancel") as site:
         assert ask(site, "/cancel", "POST", **{"Content-Length": "0"})[0] == 403
         assert ask(site, "/cancel", "POST", **{"Content-Length": "5000"})[0] == 413
@@ -155,7 +155,7 @@ def test_silent_clients_do_not_keep_others_out(hasty):
             time.sleep(0.1)
 
 
-def test_a_client_that_drips_is_cut_off(hasty):
+def test_client_that_sends_too_slowly_is_disconnected(hasty):
     limit = time.monotonic() + 30
     with socket.create_connection(hasty.server_address) as client, suppress(OSError):
         while True:

@@ -26,7 +26,7 @@ def rows(run, url, query):
     return [list(json.loads(line).values()) for line in done.stdout.splitlines()]
 
 
-def test_json(run, books):
+def test_json_format_prints_objects_with_base64_blobs(run, books):
     done = run("sql", books, ALL, "--format", "json")
     assert done.exit_code == exit_status.DONE
     assert json.loads(done.stdout) == [
@@ -36,13 +36,13 @@ def test_json(run, books):
     ]
 
 
-def test_json_without_rows_and_with_twin_names(run, books):
+def test_json_handles_empty_results_and_duplicate_column_names(run, books):
     assert json.loads(run("sql", books, "SELECT 1 WHERE 0", "--format", "json").stdout) == []
     done = run("sql", books, "SELECT 1 AS a, 2 AS a, 9e999 AS b", "--format", "jsonl")
     assert json.loads(done.stdout) == {"a": 1, "a:2": 2, "b": "inf"}
 
 
-def test_csv(run, books):
+def test_csv_format_prints_a_header_and_hex_blobs(run, books):
     done = run("sql", books, ALL, "--format", "csv")
     assert list(csv.reader(io.StringIO(done.stdout))) == [
         ["id", "title", "cover"],
@@ -52,7 +52,7 @@ def test_csv(run, books):
     ]
 
 
-def test_markdown(run, books):
+def test_markdown_format_prints_an_escaped_table(run, books):
     assert run("sql", books, ALL, "--format", "md").stdout.splitlines() == [
         "| id | title | cover |",
         "| --- | --- | --- |",
@@ -69,7 +69,7 @@ def test_a_table_shows_no_control_characters(run, books):
 
 
 @pytest.mark.parametrize("argument", [(), ("-",)])
-def test_statements_from_stdin(run, books, argument):
+def test_statements_are_read_from_stdin(run, books, argument):
     script = "INSERT INTO book (id) VALUES (4);\nDELETE FROM book WHERE id < 3; -- two\n"
     done = run("sql", books, *argument, "--verbose", text=script)
     assert (done.exit_code, done.stdout) == (exit_status.DONE, "")
@@ -80,7 +80,7 @@ def test_statements_from_stdin(run, books, argument):
 @pytest.mark.parametrize(
     ("flags", "left"), [((), [[1], [3]]), (("--transaction",), [[1], [2], [3]])]
 )
-def test_the_first_error_ends_it(run, books, flags, left):
+def test_script_stops_at_the_first_error(run, books, flags, left):
     done = run(
         "sql", books, "DELETE FROM book WHERE id = 2; SELECT nothing; DELETE FROM book", *flags
     )
@@ -89,7 +89,7 @@ def test_the_first_error_ends_it(run, books, flags, left):
     assert rows(run, books, "SELECT id FROM book") == left
 
 
-def test_a_transaction_is_committed_whole(run, books):
+def test_transaction_flag_commits_the_script(run, books):
     assert run("sql", books, "DELETE FROM book; SELECT 1", "--transaction").exit_code == 0
     assert rows(run, books, "SELECT id FROM book") == []
 
@@ -100,7 +100,7 @@ def test_a_transaction_left_open_is_reported(run, books):
     assert rows(run, books, "SELECT count(*) FROM book") == [[3]]
 
 
-def test_the_url_from_the_environment(run, books, monkeypatch):
+def test_dash_takes_the_url_from_the_environment(run, books, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", books)
     assert rows(run, "-", "SELECT count(*) FROM book") == [[3]]
 
@@ -142,7 +142,7 @@ def test_every_failure_is_one_line(run, words, status, tmp_path, monkeypatch):
         (FileNotFoundError(2, "no such file", "x"), exit_status.FAILED),
     ],
 )
-def test_what_errors_end_with(error, status):
+def test_errors_map_to_exit_codes(error, status):
     assert exit_status.explain(error)[1] == status
 
 
@@ -174,7 +174,7 @@ TEXTS = [
 
 
 @pytest.mark.parametrize("style", ["table", "md"])
-def test_text_stays_text(run, url, style):
+def test_output_keeps_unicode_text_and_escapes_control_characters(run, url, style):
     """Joiners and blanks are letters of many languages; only controls are escaped."""
     values = ", ".join(f"'{text}'" for text in TEXTS)
     shown = run("sql", url, f"SELECT {values}", "--format", style).stdout
@@ -198,13 +198,13 @@ def test_text_stays_text(run, url, style):
     assert not set("\x1b\u202e\x9b\x07") & set(sent.stdout)
 
 
-def test_messages_do_not_control_the_terminal(run, url):
+def test_error_messages_escape_control_characters(run, url):
     done = run("sql", url, 'SELECT * FROM "\x1b]0;title\x07"')
     assert "\x1b" not in done.stderr
     assert "title" in done.stderr
 
 
-def test_a_script_in_another_encoding(run, url):
+def test_script_encoding_comes_from_the_bom_or_the_flag(run, url):
     script = "CREATE TABLE city (name); INSERT INTO city VALUES ('Köln')"
     for encoding, flags in (("utf-16", ()), ("cp1252", ("--encoding", "cp1252"))):
         done = run("sql", url, *flags, text=script.encode(encoding))
@@ -215,14 +215,14 @@ def test_a_script_in_another_encoding(run, url):
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
-def test_files_are_written_in_utf_8(url, encoding):
+def test_redirected_output_is_always_utf8(url, encoding):
     command = [sys.executable, "-m", "dqlite_dbapi", "sql", url, "SELECT 'Győr'", "--format", "csv"]
     env = {**os.environ, "PYTHONIOENCODING": encoding}
     done = subprocess.run(command, env=env, capture_output=True, check=True)
     assert done.stdout.decode("utf-8").splitlines()[1] == "Győr"
 
 
-def test_csv_is_read_back(run, url, tmp_path):
+def test_csv_output_round_trips_through_load(run, url, tmp_path):
     values = [["tea\rmilk", "a\nb", 'say "yes"', " ;, ", "x'01'"], [None, "", "-", "\u2028", "1"]]
     file = tmp_path / "note.csv"
     with closing(dqlite_dbapi.connect(url)) as connection:

@@ -59,7 +59,7 @@ def test_checks_share_one_connection_until_it_is_old(site):
     assert logins(site, 5) == 1
 
 
-def test_the_days_of_a_certificate_pass_and_follow_its_renewal(site, certificates, tmp_path):
+def test_certificate_days_count_down_and_follow_a_renewal(site, certificates, tmp_path):
     first, second, third = (check(site).certificate_days for _ in range(3))
     assert 7 > first > second > third > 6.9
 
@@ -73,7 +73,7 @@ def test_the_days_of_a_certificate_pass_and_follow_its_renewal(site, certificate
     assert 364 < check(site).certificate_days < 366
 
 
-def test_a_kept_connection_hides_neither_a_stop_nor_a_restart(site, certificates, tmp_path):
+def test_reused_connection_notices_a_member_stop_and_restart(site, certificates, tmp_path):
     check(site)
     site.cluster.kill(0)
     (down,) = site.client.health(PATIENCE).members

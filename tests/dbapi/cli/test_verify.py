@@ -11,7 +11,7 @@ from dqlite_node import LocalCluster
 pytestmark = pytest.mark.slow
 
 
-def test_equal_copies(run, books, cluster):
+def test_verify_reports_equal_copies(run, books, cluster):
     done = run("cluster", "verify", books)
     assert done.exit_code == 0
     assert f"the copies of {', '.join(sorted(cluster.addresses))} are equal" in done.stdout
@@ -21,16 +21,16 @@ def test_equal_copies(run, books, cluster):
     assert found == {"verified": True, "compared": sorted(cluster.addresses), **empty}
 
 
-def test_no_time_limit(run, single):
+def test_verify_accepts_an_infinite_timeout(run, single):
     assert run("cluster", "verify", single.addresses[0], "--timeout", "inf").exit_code == 0
 
 
-def test_a_sole_member_is_not_called_equal(run, single):
+def test_verify_says_that_a_single_member_has_no_other_copy(run, single):
     done = run("cluster", "verify", single.addresses[0])
     assert (done.exit_code, "there is no other copy" in done.stdout) == (0, True)
 
 
-def test_a_member_that_is_down_is_no_success(run):
+def test_verify_fails_while_a_member_is_down(run):
     with LocalCluster(3, network_latency_ms=60) as cluster:
         cluster.kill(follower := (cluster.leader_index() + 1) % 3)
         done = run("cluster", "verify", ",".join(cluster.addresses))

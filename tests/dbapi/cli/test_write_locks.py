@@ -43,7 +43,7 @@ def lock(url, database):
             holder.execute("SELECT 1")
 
 
-def test_status_shows_it_and_a_command_ends_it(run, url, lock):
+def test_status_shows_the_lock_holder_and_terminate_ends_it(run, url, lock):
     table = run("cluster", "status", url, "--timeout", 5).stdout
     assert re.search(rf"{lock.address} .* {lock.session} .* idle for .* {re.escape(SHOWN)}", table)
     listed = json.loads(run("cluster", "status", url, "--json", "--timeout", 5).stdout)
@@ -56,7 +56,7 @@ def test_status_shows_it_and_a_command_ends_it(run, url, lock):
     assert (again.exit_code, "has no session" in again.stderr) == (1, True)
 
 
-def test_the_shell_shows_and_ends_it(run, url, lock):
+def test_shell_shows_and_terminates_the_lock_holder(run, url, lock):
     with patch.dict(COMMANDS):  # the shell replaces some for the whole process
         done = run("shell", url, text=f".statements\n.terminate {lock.session}\n")
     assert done.exit_code == 0, done.stderr
@@ -81,7 +81,7 @@ def test_the_page_shows_a_running_statement_without_its_values(url):
             wait_until(lambda: db.cancel() or running.done())
 
 
-def test_the_page_shows_and_ends_it(url, lock):
+def test_status_page_shows_and_terminates_the_lock_holder(url, lock):
     with served(url, "--allow-cancel") as site:
         wait_until(lambda: lock.address in ask(site, "/")[2])
         wait_until(lambda: f'client="{lock.address}"' in ask(site, "/metrics")[2])

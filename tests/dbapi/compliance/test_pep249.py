@@ -40,7 +40,7 @@ def beers(cursor):
 
 
 @pytest.mark.parametrize("name", ERRORS)
-def test_exceptions_of_module_and_connection(connection, name):
+def test_module_and_connection_expose_the_exception_hierarchy(connection, name):
     error = getattr(dqlite_dbapi, name)
     assert issubclass(error, Exception)
     assert getattr(connection, name) is error
@@ -62,7 +62,7 @@ def test_constructors_agree_with_ticks():
 # -- cursor attributes
 
 
-def test_optional_attributes(connection, beers):
+def test_cursor_has_the_optional_attributes(connection, beers):
     cursor = connection.cursor()
     assert cursor.connection == connection
     assert (cursor.rowcount, cursor.arraysize) == (-1, 1)
@@ -76,7 +76,7 @@ def test_optional_attributes(connection, beers):
     assert cursor.rownumber == 2
 
 
-def test_no_procedures_and_no_further_results(cursor):
+def test_cursor_has_neither_callproc_nor_nextset(cursor):
     for name in ("callproc", "nextset"):
         assert not hasattr(cursor, name)
 
@@ -84,7 +84,7 @@ def test_no_procedures_and_no_further_results(cursor):
 # -- execute
 
 
-def test_text_that_looks_like_parameters(cursor):
+def test_placeholders_in_literals_are_ignored(cursor):
     cursor.execute("CREATE TABLE notes (a, b)")
     cursor.setinputsizes((25,))
     cursor.setoutputsize(1000)
@@ -108,7 +108,7 @@ def test_fetchmany_follows_arraysize(cursor, beers, arraysize, sizes):
     assert [name for some in rows for (name,) in some] == BEERS
 
 
-def test_iteration_and_next(cursor, beers):
+def test_cursor_is_an_iterator_over_its_rows(cursor, beers):
     cursor.execute(beers)
     assert next(cursor) == (BEERS[0],)
     assert [name for (name,) in cursor] == BEERS[1:]
@@ -116,7 +116,7 @@ def test_iteration_and_next(cursor, beers):
         next(cursor)
 
 
-def test_a_new_statement_takes_the_old_result_s_place(cursor, beers):
+def test_new_statement_replaces_the_previous_result(cursor, beers):
     cursor.execute(beers)
     cursor.fetchone()
     cursor.execute("SELECT 1")
@@ -136,10 +136,10 @@ def _case(suite, connect):
             return connect()
 
         def test_nextset(self):
-            """The suite wants this overridden; see test_no_procedures_and_no_further_results."""
+            """The suite wants this overridden; see test_cursor_has_neither_callproc_nor_nextset."""
 
         def test_setoutputsize(self):
-            """The suite wants this overridden; see test_text_that_looks_like_parameters."""
+            """The suite wants this overridden; see test_placeholders_in_literals_are_ignored."""
 
         def test_non_idempotent_close(self):
             """The suite wants an error, PEP 249 does not say, `sqlite3` allows it, and so do we."""
@@ -148,13 +148,13 @@ def _case(suite, connect):
 
         def test_description(self):
             """The suite reads a type code from a table without rows, where the server sends none;
-            see test_description in test_cursor.py."""
+            see test_description_names_columns_or_is_none in test_cursor.py."""
 
     return Case
 
 
 @pytest.mark.programs
-def test_the_published_suite(connect):
+def test_dbapi20_compliance_suite_passes(connect):
     case = _case(need("dbapi20", "dbapi-compliance"), connect)
     outcome = unittest.TestResult()
     unittest.defaultTestLoader.loadTestsFromTestCase(case).run(outcome)

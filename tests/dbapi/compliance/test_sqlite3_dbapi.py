@@ -21,14 +21,14 @@ pytestmark = pytest.mark.versions
 
 
 @pytest.mark.parametrize("name", ["in_transaction", "total_changes"])
-def test_attributes_that_only_tell(connection, name):
+def test_in_transaction_and_total_changes_are_read_only(connection, name):
     with pytest.raises(AttributeError):
         setattr(connection, name, 1)
     with pytest.raises(AttributeError):
         del connection.isolation_level
 
 
-def test_many_abandoned_cursors(connection):
+def test_connection_works_after_many_abandoned_cursors(connection):
     cursors = []
     for number in range(120):
         cursors.append(connection.execute(f"SELECT {number}"))
@@ -39,7 +39,7 @@ def test_many_abandoned_cursors(connection):
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_an_isolation_level_that_is_none_leaves_the_old_one(connection):
+def test_invalid_isolation_level_is_refused_and_the_old_one_stays(connection):
     for level in ("BOGUS", " ", "DEFERRE", "IMMEDIATES", "IMMEDIATE\0EXCLUSIVE", "\xe9", 1, b""):
         with pytest.raises((ValueError, TypeError)):
             connection.isolation_level = level
@@ -47,14 +47,14 @@ def test_an_isolation_level_that_is_none_leaves_the_old_one(connection):
 
 
 @pytest.mark.parametrize("level", ["", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", None])
-def test_isolation_levels(connect, level):
+def test_isolation_level_can_be_set_and_read_back(connect, level):
     assert connect(isolation_level=level).isolation_level == level
     connection = connect()
     connection.isolation_level = level and level.capitalize()
     assert connection.isolation_level == level
 
 
-def test_threads_may_share(connection, people):
+def test_threads_may_share_a_connection_and_a_cursor(connection, people):
     problems = []
 
     def work():
@@ -75,7 +75,7 @@ def test_threads_may_share(connection, people):
 # -- fetching
 
 
-def test_rows_survive_commit_and_rollback(connection, cursor):
+def test_unfetched_rows_survive_commit_and_rollback(connection, cursor):
     connection.commit()
     for end in (connection.commit, connection.rollback):
         cursor.execute("SELECT 1 UNION SELECT 2 UNION SELECT 3")
@@ -85,7 +85,7 @@ def test_rows_survive_commit_and_rollback(connection, cursor):
         assert cursor.fetchall() == [(2,), (3,)]
 
 
-def test_writing_while_reading(connection, cursor):
+def test_rows_inserted_during_iteration_are_not_returned(connection, cursor):
     connection.executemany("INSERT INTO people (name) VALUES (?)", [("a",), ("b",)])
     seen = []
     for (number,) in connection.execute("SELECT id FROM people"):
@@ -95,7 +95,7 @@ def test_writing_while_reading(connection, cursor):
     assert seen == [1, 2, 3]
 
 
-def test_a_table_may_go_while_its_rows_are_read(connection, cursor):
+def test_rows_can_be_fetched_after_their_table_is_dropped(connection, cursor):
     connection.commit()
     cursor.execute("SELECT id FROM people")
     connection.execute("DROP TABLE people")
@@ -141,7 +141,7 @@ def test_a_script_commits_an_open_transaction(connection):
         ("REPLACE", False, [("first", None), (None, "foo")]),
     ],
 )
-def test_on_conflict(connect, own_begin, conflict, fails, left):
+def test_conflict_clauses_behave_as_in_sqlite3(connect, own_begin, conflict, fails, left):
     connection = connect(isolation_level=None if own_begin else "")
     connection.execute("CREATE TABLE c (id INTEGER PRIMARY KEY, name TEXT, code TEXT UNIQUE)")
     connection.commit()

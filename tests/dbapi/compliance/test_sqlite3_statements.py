@@ -45,18 +45,18 @@ def test_more_than_one_statement_is_refused(cursor, sql):
         ";SELECT 9",
     ],
 )
-def test_comments_behind_a_statement(cursor, sql):
+def test_comments_after_a_statement_are_ignored(cursor, sql):
     assert cursor.execute(sql).fetchall() == [(9,)]
 
 
 @pytest.mark.parametrize("sql", ["\0SELECT 1", "SELECT 1\0", "SELECT '\ud8ff'"])
 @pytest.mark.parametrize("call", ["execute", "executescript"])
-def test_text_that_is_no_sql(cursor, call, sql):
+def test_sql_with_nul_or_surrogates_is_refused(cursor, call, sql):
     with pytest.raises(DataError):
         getattr(cursor, call)(sql)
 
 
-def test_a_comment_in_front_hides_no_write(cursor):
+def test_write_after_a_leading_comment_sets_rowcount(cursor):
     cursor.execute("-- foo\n INSERT INTO people (name) VALUES ('foo'), ('foo')")
     assert cursor.rowcount == 2
     cursor.execute("/* messy *r /* /* ** *- *--\n */ /* more */ INSERT INTO people (id) VALUES (9)")
@@ -64,18 +64,18 @@ def test_a_comment_in_front_hides_no_write(cursor):
     assert cursor.execute("/* */ UPDATE people SET name='x' WHERE name='foo'").rowcount == 3
 
 
-def test_column_names_with_blanks_and_brackets(cursor):
+def test_column_names_keep_blanks_and_brackets(cursor):
     cursor.execute('SELECT 1 AS "foo bar [datetime]", 2 AS "foo baz"')
     assert [column[0] for column in cursor.description] == ["foo bar [datetime]", "foo baz"]
 
 
-def test_a_changed_table_changes_the_same_query(cursor):
+def test_repeated_query_sees_an_added_column(cursor):
     before = cursor.execute("SELECT * FROM people").description
     cursor.execute("ALTER TABLE people ADD more")
     assert len(cursor.execute("SELECT * FROM people").description) == len(before) + 1
 
 
-def test_the_same_query_on_several_cursors(connection):
+def test_cursors_with_the_same_query_each_get_their_rows(connection):
     cursors = [connection.execute("SELECT 1") for _ in range(3)]
     assert [cursor.fetchall() for cursor in cursors] == [[(1,)]] * 3
 
@@ -119,7 +119,7 @@ class Filling(dict):
         ("'foo' || ? || ?", ("", "")),
     ],
 )
-def test_kinds_of_parameters(cursor, sql, parameters):
+def test_sequences_and_mappings_are_accepted_as_parameters(cursor, sql, parameters):
     found = cursor.execute(f"SELECT name FROM people WHERE name = {sql}", parameters).fetchall()
     assert found == [("foo",)]
 
@@ -127,7 +127,7 @@ def test_kinds_of_parameters(cursor, sql, parameters):
 @pytest.mark.parametrize(
     ("parameters", "expected"), [((1, 2), (2, 1, 2)), ([5, 6], (6, 5, 6))]
 )  # fmt: skip
-def test_numbered_parameters(cursor, parameters, expected):
+def test_numbered_parameters_can_be_reordered_and_reused(cursor, parameters, expected):
     assert cursor.execute("SELECT ?2, ?1, ?2", parameters).fetchone() == expected
 
 
@@ -145,7 +145,7 @@ def test_numbered_parameters(cursor, parameters, expected):
         ("?", Broken(), ZeroDivisionError),
     ],
 )
-def test_wrong_parameters(cursor, sql, parameters, error):
+def test_wrong_parameters_raise_and_leave_the_cursor_usable(cursor, sql, parameters, error):
     with pytest.raises(error):
         cursor.execute(f"SELECT {sql}", parameters)
     assert cursor.execute("SELECT 1").fetchone() == (1,)
@@ -183,7 +183,7 @@ def test_executemany_takes_any_iterator(cursor):
         ("INSERT INTO people (income) VALUES (?)", [(3,), (3, 4)], ProgrammingError),
     ],
 )
-def test_executemany_refuses(cursor, sql, items, error):
+def test_executemany_refuses_invalid_arguments(cursor, sql, items, error):
     with pytest.raises(error):
         cursor.executemany(sql, items)
 
@@ -192,7 +192,7 @@ def test_executemany_refuses(cursor, sql, items, error):
 
 
 @pytest.mark.parametrize("verb", ["REPLACE", "INSERT OR REPLACE"])
-def test_lastrowid_of_a_replacement(cursor, verb):
+def test_replace_sets_lastrowid(cursor, verb):
     for _ in range(2):
         cursor.execute(f"{verb} INTO people (id, code) VALUES (1, 'foo')")
         assert cursor.lastrowid == 1
@@ -214,7 +214,7 @@ def test_lastrowid_survives_a_failure(cursor, conflict):
 
 
 @pytest.mark.parametrize("verb", ["UPDATE people SET name = 'bar'", "DELETE FROM people"])
-def test_rowcount_of_returning(cursor, verb):
+def test_write_with_returning_sets_rowcount(cursor, verb):
     cursor.execute(f"{verb} RETURNING 1")
     assert cursor.fetchone() == (1,)
     assert cursor.rowcount == 1

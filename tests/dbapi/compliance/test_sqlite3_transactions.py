@@ -67,7 +67,7 @@ def test_dml_opens_a_transaction(one, two, sql, after):
 
 
 @pytest.mark.parametrize("sql", ["PRAGMA user_version", "EXPLAIN SELECT * FROM t"])
-def test_reading_opens_none(one, sql):
+def test_pragma_and_explain_open_no_transaction(one, sql):
     one.execute(sql).fetchall()
     assert not one.in_transaction
 
@@ -90,7 +90,7 @@ def test_ddl_is_rolled_back(one, begin):
         rows(one, "other")
 
 
-def test_a_dropped_table_and_a_pragma_inside(one):
+def test_transaction_with_a_pragma_and_drop_table_commits(one):
     one.execute(INSERT)
     one.execute("PRAGMA cache_size = 100")
     one.execute("DROP TABLE t")
@@ -183,12 +183,12 @@ def test_autocommit_is_what_it_was_set_to(connect, mode):
 
 
 @pytest.mark.parametrize("mode", ["a", 12, (), None])
-def test_autocommit_refuses(connection, mode):
+def test_autocommit_refuses_invalid_values(connection, mode):
     with pytest.raises(ValueError, match="autocommit"):
         connection.autocommit = mode
 
 
-def test_autocommit_on(one, connect):
+def test_autocommit_sends_no_begin_commit_or_rollback(one, connect):
     connection = connect(autocommit=True)
     seen = traced(connection)
     with connection:
@@ -217,7 +217,7 @@ def legacy(one, connect):
     return connect(autocommit=LEGACY_TRANSACTION_CONTROL)
 
 
-def test_legacy_begins_before_dml_only(legacy, two):
+def test_legacy_mode_begins_a_transaction_only_before_dml(legacy, two):
     legacy.execute("CREATE TABLE other (i)")
     assert not legacy.in_transaction
     assert rows(two, "other") == []
@@ -236,7 +236,7 @@ def test_a_legacy_savepoint_is_a_transaction(legacy, two):
     assert rows(two) == [1]
 
 
-def test_isolation_level_steers_legacy_control(legacy, two):
+def test_isolation_level_switches_autocommit_in_legacy_mode(legacy, two):
     legacy.isolation_level = None
     legacy.execute(INSERT)
     assert not legacy.in_transaction

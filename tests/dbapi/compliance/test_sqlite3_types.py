@@ -34,12 +34,12 @@ def one(connection, sql, *parameters):
 # -- storage classes
 
 
-def test_text_in_the_statement(connection):
+def test_non_ascii_literal_round_trips(connection):
     assert one(connection, "SELECT 'Österreich'") == "Österreich"
 
 
 @pytest.mark.parametrize("value", [2**63, -(2**63) - 1, 2**64, "\ud8ff", "a\0b"])
-def test_values_that_cannot_be_sent(connection, value):
+def test_out_of_range_integers_and_invalid_text_raise_data_error(connection, value):
     connection.execute("CREATE TABLE test (a)")
     with pytest.raises(DataError):
         connection.execute("INSERT INTO test VALUES (?)", (value,))
@@ -47,7 +47,7 @@ def test_values_that_cannot_be_sent(connection, value):
 
 
 @pytest.mark.parametrize("base", [str, int, float, bytes])
-def test_subclasses_of_native_types(connection, base):
+def test_subclasses_of_native_types_are_bound_as_their_base_type(connection, base):
     value = type("Special", (base,), {})(base())
     found = one(connection, "SELECT ?", value)
     assert (type(found), found) == (base, value)
@@ -85,21 +85,23 @@ class Unknown:
         (Conforming(ZeroDivisionError), ZeroDivisionError),
     ],
 )
-def test_what_cannot_be_adapted(connection, value, error, parameters):
+def test_unadaptable_parameter_raises_and_leaves_the_connection_usable(
+    connection, value, error, parameters
+):
     given = parameters(value)
     with pytest.raises(error):
         connection.execute(f"SELECT {'?' if isinstance(given, tuple) else ':v'}", given)
     assert one(connection, "SELECT 1") == 1
 
 
-def test_an_adapter_of_a_native_type(connect):
+def test_adapter_of_a_native_type_affects_only_its_connection(connect):
     connection, other = connect(), connect()
     connection.register_adapter(int, float)
     assert type(one(connection, "SELECT ?", 4)) is float
     assert type(one(other, "SELECT ?", 4)) is int
 
 
-def test_an_adapter_may_change_the_parameters_meanwhile(connection):
+def test_binding_survives_an_adapter_that_clears_the_parameters(connection):
     parameters = [Unknown(), 0]
 
     def adapt(value):
@@ -112,7 +114,7 @@ def test_an_adapter_may_change_the_parameters_meanwhile(connection):
 
 
 @pytest.mark.parametrize(("kind", "adapter"), [({}, None), (int, 3), ("int", str)])
-def test_adapters_that_are_none(connection, kind, adapter):
+def test_invalid_adapters_are_refused(connection, kind, adapter):
     with pytest.raises(ProgrammingError):
         connection.register_adapter(kind, adapter)
 
@@ -146,20 +148,20 @@ def named(connect):
         ("'2004-02-14 07:15:00' AS \"t [timestamp]\"", MOMENT, "t"),
     ],
 )
-def test_converters_by_column_name(named, column, value, name):
+def test_type_in_a_column_name_selects_the_converter(named, column, value, name):
     cursor = named.execute(f"SELECT {column} FROM test")
     assert cursor.description[0][0] == name
     assert cursor.fetchone() == (value,)
 
 
-def test_a_converter_that_fails(named):
+def test_converter_error_is_raised_by_fetch(named):
     cursor = named.execute('SELECT 1 AS "x [exc]"')
     with pytest.raises(ZeroDivisionError):
         cursor.fetchone()
     assert one(named, "SELECT 1") == 1
 
 
-def test_names_without_rows(named):
+def test_empty_select_has_a_description_and_insert_has_none(named):
     assert named.execute("SELECT * FROM test WHERE 0").description[0][0] == "x"
     assert named.execute("INSERT INTO test (x) VALUES (1)").description is None
 
@@ -172,7 +174,7 @@ def test_names_without_rows(named):
         ("WITH c AS (SELECT * FROM test) SELECT * FROM test WHERE x = 'none'", "x"),
     ],
 )
-def test_names_of_common_table_expressions(named, sql, name):
+def test_description_names_the_columns_of_a_cte(named, sql, name):
     assert named.execute(sql).description[0][0] == name
 
 
@@ -186,7 +188,7 @@ def dated(connect):
     return connection
 
 
-def test_the_server_s_own_clock(dated):
+def test_current_timestamp_is_converted_to_a_utc_datetime(dated):
     dated.execute("INSERT INTO test (ts) VALUES (current_timestamp)")
     found = one(dated, "SELECT ts FROM test")
     assert abs(datetime.datetime.now(datetime.timezone.utc).replace(tzinfo=None) - found) < (
@@ -194,13 +196,13 @@ def test_the_server_s_own_clock(dated):
     )
 
 
-def test_a_converter_of_one_s_own_for_dates(dated):
+def test_custom_date_converter_replaces_the_default(dated):
     dated.register_converter("date", lambda value: value.decode().split("-"))
     dated.execute("INSERT INTO test (d) VALUES (?)", (DAY,))
     assert one(dated, "SELECT d FROM test") == ["2004", "02", "14"]
 
 
-def test_the_declared_type_is_looked_at_anew(dated):
+def test_conversion_follows_the_type_of_a_recreated_table(dated):
     dated.execute("INSERT INTO test (ts) VALUES (?)", (MOMENT,))
     assert one(dated, "SELECT ts FROM test") == MOMENT
     dated.execute("DROP TABLE test")

@@ -74,7 +74,7 @@ def log_in(driver_connect, secured, database):
         yield open_
 
 
-def test_a_version_holds_on_any_connection_until_the_table_changes(db, connect):
+def test_version_is_the_same_on_all_connections_until_the_table_changes(db, connect):
     version = connect().wait_for_change("jobs")
     db.execute("INSERT INTO other VALUES (1)")
     assert db.wait_for_change("jobs", after=version, timeout=0.01) == version
@@ -99,7 +99,7 @@ def test_a_wait_outlasts_the_timeout_of_its_connection(db):
 
 
 @pytest.mark.parametrize("name", ["sqlite_sequence", "external", "own_content", "terms"])
-def test_tables_that_change_without_being_named(db, name):
+def test_changes_of_internal_and_virtual_tables_are_noticed(db, name):
     db.executescript("""
         CREATE VIRTUAL TABLE external USING fts5(v, content=jobs);
         CREATE VIRTUAL TABLE own USING fts5(v);
@@ -110,7 +110,7 @@ def test_tables_that_change_without_being_named(db, name):
         assert db.wait_for_change(name, after=version, timeout=0) != version
 
 
-def test_a_table_may_be_rebuilt_but_not_become_a_view(db):
+def test_wait_follows_a_rebuilt_table_but_refuses_a_view(db):
     version = db.wait_for_change("jobs")
     for sql in ("DROP TABLE jobs", "ALTER TABLE other RENAME TO jobs", ADD, "DROP TABLE jobs"):
         db.execute(sql)
@@ -134,7 +134,9 @@ def test_the_removal_of_the_database_ends_the_wait(db, connect, single, database
 
 
 @pytest.mark.parametrize("has_wait", [True, False])
-def test_a_removal_between_two_calls_is_a_change(db, single, database, monkeypatch, has_wait):
+def test_database_drop_between_two_waits_counts_as_a_change(
+    db, single, database, monkeypatch, has_wait
+):
     monkeypatch.setattr(Session, "has_wait", has_wait)
     version = db.wait_for_change("jobs")
     with Client(single.addresses) as client:
@@ -143,7 +145,7 @@ def test_a_removal_between_two_calls_is_a_change(db, single, database, monkeypat
 
 
 @pytest.mark.slow
-def test_a_cluster_that_repeats_terms_and_indexes_has_other_versions():
+def test_two_new_clusters_return_different_versions():
     versions = set()
     for _ in range(2):  # as after a restore
         with LocalCluster(1) as one, closing(dqlite_dbapi.connect(one.addresses, "app")) as db:
@@ -151,7 +153,7 @@ def test_a_cluster_that_repeats_terms_and_indexes_has_other_versions():
     assert len(versions) == 2
 
 
-def test_wrong_calls(db):
+def test_invalid_waits_raise_programming_error(db):
     db.execute("CREATE TEMP TABLE scratch (v)")
     for table, options, message in (
         ("job", {}, "no such table: job"),
@@ -205,7 +207,9 @@ def test_a_cancelled_task_ends_the_wait(single, database):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_foreign", [False, True])
-def test_the_driver_polls_other_leaders(driver_connect, start_wait, monkeypatch, is_foreign):
+def test_driver_polls_a_leader_that_cannot_notify(
+    driver_connect, start_wait, monkeypatch, is_foreign
+):
     monkeypatch.setattr(Session, "has_wait", False)
     with (
         LocalCluster(1, launcher=plain() if is_foreign else ()) as cluster,
@@ -238,7 +242,7 @@ def test_the_next_read_of_any_connection_sees_the_change(log_in, start_wait, con
 
 
 @pytest.mark.slow
-def test_a_large_transaction_wakes_at_its_end(log_in, start_wait):
+def test_large_transaction_is_visible_when_the_wait_ends(log_in, start_wait):
     waiting = start_wait(waiter := log_in(), "jobs")
     log_in().execute("INSERT INTO jobs (v) VALUES (zeroblob(500000))")
     assert waiting.result(SOON)
@@ -246,7 +250,7 @@ def test_a_large_transaction_wakes_at_its_end(log_in, start_wait):
 
 
 @pytest.mark.slow
-def test_a_reader_may_wait_in_its_own_database(log_in, secured, database, start_wait):
+def test_reader_role_may_wait_only_in_its_own_database(log_in, secured, database, start_wait):
     with Client(secured.addresses, secret=OLD) as client:
         own = client.add_user(f"a{database}", role="reader", databases=[database])
         other = client.add_user(f"b{database}", role="reader", databases=["another"])
@@ -258,7 +262,7 @@ def test_a_reader_may_wait_in_its_own_database(log_in, secured, database, start_
 
 
 @pytest.mark.slow
-def test_a_leader_that_returns_counts_all_as_changed(log_in, secured, start_wait):
+def test_re_elected_leader_reports_a_change_since_an_old_version(log_in, secured, start_wait):
     db, first = log_in(), secured.leader_index()
     version, waiting = db.wait_for_change("jobs"), start_wait(log_in(), "jobs")
     with Client(secured.addresses, secret=OLD, timeout=60) as client, ThreadPoolExecutor() as pool:
@@ -271,7 +275,9 @@ def test_a_leader_that_returns_counts_all_as_changed(log_in, secured, start_wait
 
 
 @pytest.mark.slow
-def test_no_read_goes_to_a_leader_before_the_one_that_woke(driver_connect, victims, database):
+def test_reads_skip_the_old_leader_after_a_wait_has_seen_the_new_one(
+    driver_connect, victims, database
+):
     events = []
     with (
         closing(driver_connect(victims.addresses, database, autocommit=True)) as waiter,
@@ -285,7 +291,7 @@ def test_no_read_goes_to_a_leader_before_the_one_that_woke(driver_connect, victi
 
 
 @pytest.mark.slow
-def test_a_worker_sees_the_jobs_around_a_killed_leader(log_in, secured):
+def test_waiting_worker_misses_no_job_when_the_leader_is_killed(log_in, secured):
     def work():
         version = worker.wait_for_change("jobs")
         while worker.execute(COUNT).fetchone() != (2,):

@@ -77,7 +77,7 @@ def searching(monkeypatch):
 
 
 @either_loss
-def test_writes_in_a_row_have_their_results(db, lose, stored, loss):
+def test_consecutive_writes_return_their_results_despite_lost_connections(db, lose, stored, loss):
     for number in (1, 2):
         lose("INSERT", loss)
         cursor = db.execute(INSERT, ["x"])
@@ -91,7 +91,7 @@ def test_writes_in_a_row_have_their_results(db, lose, stored, loss):
 
 
 @either_loss
-def test_statements_that_change_no_rows(db, direct, lose, loss):
+def test_ddl_pragma_and_vacuum_succeed_despite_a_lost_connection(db, direct, lose, loss):
     for sql in ("CREATE TABLE u (b)", "PRAGMA user_version = 7", "DELETE FROM u WHERE b", "VACUUM"):
         lose(sql, loss)
         db.execute(sql)
@@ -99,7 +99,7 @@ def test_statements_that_change_no_rows(db, direct, lose, loss):
 
 
 @either_loss
-def test_many_rows_and_scripts(db, lose, stored, loss):
+def test_executemany_and_scripts_apply_once_despite_a_lost_connection(db, lose, stored, loss):
     for rows in ([(1,), (2,)], iter([(3,), (4,)])):
         lose("INSERT", loss)
         assert db.executemany(INSERT, rows).rowcount == 2
@@ -109,7 +109,7 @@ def test_many_rows_and_scripts(db, lose, stored, loss):
 
 
 @either_loss
-def test_a_write_that_fails_has_its_error(db, lose, stored, loss):
+def test_constraint_error_is_raised_despite_a_lost_connection(db, lose, stored, loss):
     lose("INSERT", loss)
     with pytest.raises(dqlite_dbapi.IntegrityError, match="CHECK"):
         db.executemany(INSERT, [(1,), ("bad",), (3,)])
@@ -117,7 +117,7 @@ def test_a_write_that_fails_has_its_error(db, lose, stored, loss):
 
 
 @pytest.mark.parametrize(("begin", "end"), [("BEGIN", "END"), ("SAVEPOINT s", "RELEASE s")])
-def test_a_transaction_is_applied_or_can_be_repeated(db, lose, stored, begin, end):
+def test_lost_commit_succeeds_or_reports_that_nothing_was_applied(db, lose, stored, begin, end):
     lose(end, "request", "answer")
     db.execute(begin).execute(INSERT, [1])
     with pytest.raises(ConnectionLost, match="nothing was applied"):
@@ -128,7 +128,9 @@ def test_a_transaction_is_applied_or_can_be_repeated(db, lose, stored, begin, en
     assert (stored(), db.in_transaction) == ([2], False)
 
 
-def test_blocks_and_functions(driver, driver_open, proxy, lose, stored):
+def test_blocks_and_run_transaction_commit_once_despite_a_lost_connection(
+    driver, driver_open, proxy, lose, stored
+):
     db = driver_open([proxy.address])
     lose("COMMIT", "answer", "answer", "answer", "request", "answer")
     with db:
@@ -142,7 +144,7 @@ def test_blocks_and_functions(driver, driver_open, proxy, lose, stored):
 
 @pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT s"])
 @pytest.mark.parametrize("loss", ["answer", "request", "one-sided"])
-def test_a_transaction_that_has_only_begun_goes_on(db, lose, stored, begin, loss):
+def test_empty_transaction_continues_after_a_lost_connection(db, lose, stored, begin, loss):
     db.execute(begin)
     lose("INSERT", loss)
     assert db.executemany(INSERT, [(1,), (2,)]).rowcount == 2
@@ -151,7 +153,7 @@ def test_a_transaction_that_has_only_begun_goes_on(db, lose, stored, begin, loss
     assert stored() == [1, 2]
 
 
-def test_a_transaction_is_begun_twice_at_most(db, lose):
+def test_second_disconnect_on_the_first_write_raises_a_retryable_error(db, lose):
     lose("INSERT", "answer", "answer")
     with pytest.raises(ConnectionLost) as caught:
         db.execute("BEGIN").execute(INSERT, [1])
@@ -159,13 +161,13 @@ def test_a_transaction_is_begun_twice_at_most(db, lose):
 
 
 @pytest.mark.usefixtures("no_receipts")
-def test_an_older_member_may_have_terminated_what_has_only_begun(db, lose):
+def test_empty_transaction_is_not_resumed_on_an_older_member(db, lose):
     lose("INSERT", "answer")
     with pytest.raises(ConnectionLost):
         db.execute("BEGIN").execute(INSERT, [1])
 
 
-def test_a_loss_amid_returned_rows_loses_the_transaction(db, proxy, stored, monkeypatch):
+def test_disconnect_during_returning_rows_loses_the_transaction(db, proxy, stored, monkeypatch):
     def cut_once(session):
         monkeypatch.setattr(Session, "next_chunk", next_chunk)
         proxy.cut()
@@ -200,7 +202,7 @@ def test_a_call_that_is_committed_in_part_is_not_retryable(db, lose, stored):
     assert (rows.value.is_retryable, script.value.is_retryable, stored()) == (False, False, [1, 3])
 
 
-def test_the_search_goes_on_after_further_losses(db, proxy, lose, stored):
+def test_outcome_lookup_survives_further_disconnects(db, proxy, lose, stored):
     def lose_questions():
         proxy.trigger = b"\0\0\0\xce\0\0\0"  # in the header of OUTCOME
         proxy.cut()
@@ -211,7 +213,7 @@ def test_the_search_goes_on_after_further_losses(db, proxy, lose, stored):
 
 
 @either_loss
-def test_a_renewal_is_lost_with_its_write(db, lose, stored, monkeypatch, loss):
+def test_lost_write_that_renews_the_enrolment_is_applied_once(db, lose, stored, monkeypatch, loss):
     monkeypatch.setattr(commit_outcome, "_RENEWAL_AGE", 0)
     assert [db.execute(f"{INSERT} RETURNING a", [a]).fetchone()[0] for a in (1, 2)] == [1, 2]
     lose("INSERT", loss)
@@ -219,7 +221,7 @@ def test_a_renewal_is_lost_with_its_write(db, lose, stored, monkeypatch, loss):
     assert stored() == [1, 2, 3]
 
 
-def test_numbers_go_on_beyond_those_that_fit_into_a_header(db, lose, stored):
+def test_outcome_is_found_after_serial_numbers_overflow_the_header(db, lose, stored):
     for _ in range(5):
         db.execute(INSERT, [1])
         db.executor.session.serial += 16000
@@ -228,7 +230,9 @@ def test_numbers_go_on_beyond_those_that_fit_into_a_header(db, lose, stored):
 
 
 @either_loss
-def test_an_adapter_that_uses_the_connection(proxy, database, lose, stored, loss):
+def test_lost_write_applies_once_if_its_adapter_uses_the_connection(
+    proxy, database, lose, stored, loss
+):
     with closing(dqlite_dbapi.connect(proxy.address, database, autocommit=True)) as db:
         db.register_adapter(complex, lambda _: db.execute("PRAGMA user_version = 1").rowcount)
         lose("INSERT", loss)
@@ -236,7 +240,7 @@ def test_an_adapter_that_uses_the_connection(proxy, database, lose, stored, loss
     assert stored() == [-1]
 
 
-def test_a_result_that_was_too_large_to_keep(db, lose, stored):
+def test_applied_write_with_a_large_lost_result_raises_result_lost(db, lose, stored):
     lose("INSERT", "answer")
     with pytest.raises(ResultLost, match=r"^the write was applied") as caught:
         db.execute(f"{INSERT} RETURNING zeroblob(3000)", [1])
@@ -259,7 +263,7 @@ def test_the_loss_of_a_lock_or_a_temporary_table_is_reported(db, lose, stored, l
     assert stored() == ([1] if loss == "answer" else [])
 
 
-def test_no_write_gets_the_last_rowid_of_a_new_session(db, lose, stored):
+def test_last_insert_rowid_raises_after_a_reconnect(db, lose, stored):
     child = "INSERT INTO t (a) VALUES (last_insert_rowid())"
     for script in (child, f"DELETE FROM t WHERE a = 9; {child}"):
         db.execute(INSERT, [1])
@@ -294,7 +298,7 @@ def test_a_write_that_an_operator_has_ended_is_not_sent_again(db, single, stored
     assert stored() == []
 
 
-def test_outside_transactions_reads_and_the_option_raise_do_not_enrol(db, driver_open, proxy, lose):
+def test_reads_and_failover_raise_do_not_enrol_for_receipts(db, driver_open, proxy, lose):
     db.execute("SELECT * FROM t")
     other = driver_open([proxy.address], autocommit=True, failover="raise")
     lose("INSERT", "answer")
@@ -303,7 +307,7 @@ def test_outside_transactions_reads_and_the_option_raise_do_not_enrol(db, driver
     assert db.executor.session.enrolment == other.executor.session.enrolment == b""
 
 
-def test_a_leader_without_receipts_cannot_tell(db, lose, monkeypatch, stored):
+def test_lost_write_is_unknown_on_a_leader_without_receipts(db, lose, monkeypatch, stored):
     db.execute(INSERT, [1])
     monkeypatch.setattr(Session, "has_receipts", False)
     lose("INSERT", "request")
@@ -313,7 +317,7 @@ def test_a_leader_without_receipts_cannot_tell(db, lose, monkeypatch, stored):
 
 
 @pytest.mark.parametrize("timeout", [0.5, math.inf])
-def test_the_search_ends(db, lose, outage, monkeypatch, timeout):
+def test_outcome_lookup_times_out_with_commit_unknown(db, lose, outage, monkeypatch, timeout):
     monkeypatch.setattr(commit_outcome, "MAX_SEARCH_TIME", 0.1)
     db.execute("BEGIN").execute(INSERT, [1])
     db.timeout = timeout
@@ -323,7 +327,7 @@ def test_the_search_ends(db, lose, outage, monkeypatch, timeout):
             db.commit()
 
 
-def test_the_search_ends_with_the_deadline_of_a_function(driver, db, lose, outage):
+def test_outcome_lookup_ends_at_the_run_transaction_deadline(driver, db, lose, outage):
     db.timeout = 3600
     lose("COMMIT", outage)
     with pytest.raises(CommitUnknown, match="asking for the outcome failed"):
@@ -331,7 +335,7 @@ def test_the_search_ends_with_the_deadline_of_a_function(driver, db, lose, outag
 
 
 @either_loss
-def test_a_statement_that_may_outlast_the_timeout_has_time_left(db, lose, monkeypatch, loss):
+def test_outcome_lookup_after_the_timeout_works_only_for_ddl(db, lose, monkeypatch, loss):
     sending = commit_outcome.OutcomeTracker._before_send
     monkeypatch.setattr(
         commit_outcome.OutcomeTracker,
@@ -345,7 +349,7 @@ def test_a_statement_that_may_outlast_the_timeout_has_time_left(db, lose, monkey
         db.execute(INSERT, [1])
 
 
-def test_cancel_ends_the_search(db, proxy, lose, outage, searching):
+def test_cancel_ends_the_outcome_lookup(db, proxy, lose, outage, searching):
     lose("INSERT", outage)
     with ThreadPoolExecutor() as threads:
         call = threads.submit(db.execute, INSERT, [1])
@@ -358,7 +362,9 @@ def test_cancel_ends_the_search(db, proxy, lose, outage, searching):
 
 
 @pytest.mark.usefixtures("direct")
-def test_a_task_that_is_cancelled_in_the_search(proxy, database, lose, outage, searching):
+def test_task_cancelled_during_the_outcome_lookup_leaves_the_commit_unknown(
+    proxy, database, lose, outage, searching
+):
     async def main():
         db = await dqlite_dbapi.aio.connect(proxy.address, database)
         await db.execute(INSERT, [1])
@@ -378,7 +384,9 @@ def test_a_task_that_is_cancelled_in_the_search(proxy, database, lose, outage, s
     asyncio.run(main())
 
 
-def test_ctrl_c_in_the_search(proxy, database, lose, stored, monkeypatch):
+def test_ctrl_c_during_the_outcome_lookup_has_commit_unknown_as_its_cause(
+    proxy, database, lose, stored, monkeypatch
+):
     def press(*_):
         raise KeyboardInterrupt
 

@@ -9,7 +9,7 @@ QUESTIONS = ["PRAGMA data_version", "PRAGMA main.data_version", "SELECT * FROM p
 
 @pytest.mark.parametrize("consistency", ["leader", "stale"])
 @pytest.mark.parametrize("sql", QUESTIONS)
-def test_no_number_comes_again(connect, sql, consistency):
+def test_data_version_never_repeats_across_reconnects(connect, sql, consistency):
     watcher, writer = connect(consistency=consistency), connect(autocommit=True)
     writer.execute("CREATE TABLE job (n)")
     seen = []

@@ -76,7 +76,7 @@ DIFFERENT = {
 
 
 @pytest.mark.parametrize("case", SAME)
-def test_sqlites_function_stands_for_one_with_its_results(connection, table, case):
+def test_user_function_that_equals_a_built_in_one_is_accepted(connection, table, case):
     kind, *arguments, call = SAME[case]
     sql = f"SELECT {call} FROM t"
     with closing(sqlite3.connect(":memory:")) as local:
@@ -87,7 +87,7 @@ def test_sqlites_function_stands_for_one_with_its_results(connection, table, cas
 
 
 @pytest.mark.parametrize("case", DIFFERENT)
-def test_only_statements_that_need_another_function_are_refused(connection, table, case):
+def test_only_statements_that_use_an_overridden_function_are_refused(connection, table, case):
     kind, name, *arguments, call = DIFFERENT[case]
     connection.execute(f"CREATE VIEW v AS SELECT {call} FROM t")
     connection.commit()
@@ -100,7 +100,7 @@ def test_only_statements_that_need_another_function_are_refused(connection, tabl
         assert caught.value.hint
 
 
-def test_a_refusal_is_for_one_connection_and_outlasts_its_session(connect):
+def test_overridden_function_is_refused_per_connection_across_reconnects(connect):
     connection, other = connect(autocommit=True), connect()
     connection.execute("CREATE TABLE t (a DEFAULT (log(100)))")
     connection.create_function("log", 1, math.log)
@@ -111,7 +111,7 @@ def test_a_refusal_is_for_one_connection_and_outlasts_its_session(connect):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_write_that_needs_the_programs_collation_leaves_nothing(connect, autocommit):
+def test_write_that_needs_a_client_collation_fails_and_stores_nothing(connect, autocommit):
     connection = connect(autocommit=autocommit)
     connection.create_collation("NOCASE", by(str.casefold))
     connection.execute("CREATE TABLE word (text UNIQUE COLLATE NOCASE)")
@@ -156,7 +156,7 @@ def test_a_collation_gives_the_programs_order_or_an_error(single, database, orde
         check()
 
 
-def test_a_regexp_with_other_line_ends_is_refused_for_several_lines(connection):
+def test_multiline_regexp_function_is_refused_for_multiline_text(connection):
     connection.create_function("regexp", 2, lambda a, b: bool(re.search(a, b, re.MULTILINE)))
     assert connection.execute("SELECT 'ab' REGEXP '^b'").fetchone() == (0,)
     with pytest.raises(NotSupportedError, match="--functions regexp/2="):

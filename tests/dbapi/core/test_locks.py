@@ -112,7 +112,9 @@ def test_a_lock_needs_neither_a_transaction_nor_the_write_lock(connect, connecti
 
 
 @pytest.mark.parametrize(("end", "rows"), [("COMMIT", 0), ("ROLLBACK", 3)])
-def test_uncommitted_writes_keep_a_released_lock(connect, connection, table, threads, end, rows):
+def test_lock_release_waits_until_the_open_transaction_ends(
+    connect, connection, table, threads, end, rows
+):
     other = connect()
     with connection.lock("job"):
         connection.execute("DELETE FROM t")
@@ -132,14 +134,14 @@ def test_a_lock_that_is_acquired_again_in_the_transaction_outlasts_it(connect, c
         assert not is_free(connect())
 
 
-def test_a_half_read_result_is_kept(connection):
+def test_locking_keeps_a_half_read_result(connection):
     rows = connection.execute(ENDLESS.replace("max(n) FROM c", "n FROM c LIMIT 100000"))
     with connection.lock("job"):
         more = connection.execute(ENDLESS.replace("max(n) FROM c", "n FROM c LIMIT 100000"))
     assert len(rows.fetchall()) == len(more.fetchall()) == 100000
 
 
-def test_a_shorter_timeout_does_not_cost_the_lock(connect, connection):
+def test_changing_timeouts_keeps_the_lock(connect, connection):
     with connection.lock("job"):
         connection.timeout = 5
         connection.execute("PRAGMA busy_timeout = 1")
@@ -179,7 +181,7 @@ def test_a_bad_timeout_is_refused(connection, options):
         connection.acquire_lock("job", **options)
 
 
-def test_members_of_other_programs_have_no_locks(driver_connect):
+def test_plain_libdqlite_members_refuse_named_locks(driver_connect):
     with (
         LocalCluster(1, launcher=plain()) as cluster,
         closing(driver_connect(cluster.addresses, "plain")) as connection,
@@ -251,7 +253,7 @@ def test_a_cancelled_task_leaves_the_queue(single, database):
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_the_wait_that_closes_a_circle_is_refused(connect, threads, size):
+def test_wait_that_would_deadlock_is_refused(connect, threads, size):
     *others, last = everybody = [connect() for _ in range(size)]
     for number, each in enumerate(everybody):
         each.acquire_lock(str(number))
@@ -267,14 +269,14 @@ def test_the_wait_that_closes_a_circle_is_refused(connect, threads, size):
 # -- the end of a holder
 
 
-def test_closing_releases(connect, connection):
+def test_closing_the_connection_releases_its_locks(connect, connection):
     connection.acquire_lock("job")
     connection.close()
     assert connection.locks == set()
     assert connect().acquire_lock("job")
 
 
-def test_a_forgotten_connection_keeps_its_lock(
+def test_garbage_collected_connection_keeps_its_lock(
     driver_connect, single, database, connection, caplog
 ):
     caplog.set_level("INFO", "dqlite_dbapi.connection")
@@ -283,7 +285,7 @@ def test_a_forgotten_connection_keeps_its_lock(
     assert not connection.acquire_lock("job", timeout=0.1)
 
 
-def test_a_forgotten_block_keeps_its_lock(single, database, connection):
+def test_garbage_collected_lock_block_keeps_its_lock(single, database, connection):
     async def forget():
         other = await dqlite_dbapi.aio.connect(single.addresses, database)
         await AsyncExitStack().enter_async_context(other.lock("other"))
@@ -295,13 +297,13 @@ def test_a_forgotten_block_keeps_its_lock(single, database, connection):
     assert not is_free(connection, "other")
 
 
-def test_a_block_decorates_a_function(single, database, connection):
+def test_lock_works_as_a_decorator(single, database, connection):
     with closing(dqlite_dbapi.connect(single.addresses, database)) as holder:
         assert not holder.lock("job")(is_free)(connection)
         assert is_free(connection)
 
 
-def test_a_connection_that_is_forgotten_in_a_transaction_releases(
+def test_connection_collected_in_a_transaction_releases_its_locks(
     driver_connect, single, database, connection, caplog
 ):
     with warnings.catch_warnings():
@@ -385,7 +387,7 @@ def test_nothing_runs_until_a_lost_lock_is_released(driver_open, victims, regain
         assert is_free(holder)
 
 
-def test_the_end_of_the_block_reports_a_loss(driver_open, victims):
+def test_leaving_the_block_raises_lock_lost_after_a_failover(driver_open, victims):
     holder = driver_open(victims.addresses)
     with pytest.raises(LockLost, match="'job'"), holder.lock("job"):
         victims.kill(victims.leader_index())
@@ -405,7 +407,7 @@ def test_a_transaction_is_lost_with_the_lock(driver_open, victims):
         holder.execute("SELECT 1")
 
 
-def test_a_statement_that_times_out_costs_the_lock(connect, connection):
+def test_statement_timeout_loses_the_lock(connect, connection):
     holder = connect()
     holder.acquire_lock("job")
     holder.timeout = 0.2
@@ -428,7 +430,7 @@ def test_run_transaction_does_not_go_on_without_the_lock(driver, driver_open, vi
     assert len(calls) == 1
 
 
-def test_an_unknown_commit_is_settled_after_the_release(driver, driver_open, proxy):
+def test_unknown_commit_can_be_resolved_after_the_lock_is_released(driver, driver_open, proxy):
     holder = driver_open([proxy.address], failover="raise")
     proxy.mishaps.append("answer")
     with pytest.raises(CommitUnknown) as caught, holder.lock("job"):
@@ -437,7 +439,7 @@ def test_an_unknown_commit_is_settled_after_the_release(driver, driver_open, pro
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "depose"])
-def test_a_waiter_goes_on_at_the_next_leader(driver_open, victims, threads, fault):
+def test_waiter_gets_the_lock_from_the_next_leader(driver_open, victims, threads, fault):
     holder, waiter = driver_open(victims.addresses), driver_open(victims.addresses)
     holder.acquire_lock("job")
     holder.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")

@@ -78,7 +78,7 @@ SCHEDULES = st.tuples(
 
 @settings(max_examples=500)
 @given(SCHEDULES)
-def test_whatever_happens_the_work_is_done_once_or_the_caller_knows(schedule):
+def test_any_fault_schedule_applies_once_or_reports_the_outcome(schedule):
     assert violation(schedule) is None
 
 
@@ -109,7 +109,7 @@ def look_or_insert(database, token, keep, clocks, give_up):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", [assume(False), assume(True), only_look, look_or_insert])
-def test_the_checker_finds_a_driver_without_a_sound_fence(monkeypatch, mutant):
+def test_model_checker_catches_broken_outcome_resolution(monkeypatch, mutant):
     monkeypatch.setattr("dqlite_dbapi.core.retry.resolve", mutant)
     settled = find(SCHEDULES, lambda schedule: violation(schedule) is not None)
     assert violation(settled) is not None
@@ -158,14 +158,14 @@ def rows(world):
         (["refused", "busy"], (1, 0)),
     ],
 )
-def test_the_rows_tell_what_happened(world, member, commits, left):
+def test_token_table_records_applied_and_blocked_attempts(world, member, commits, left):
     script(world, *commits)
     run(attempts(world), member)
     world.deliver_all()
     assert (world.done(), rows(world)) == (1, left)
 
 
-def test_a_late_original_meets_the_key_of_its_fence(world, member):
+def test_late_commit_is_blocked_after_its_retry_has_applied(world, member):
     script(world, "late")
     run(attempts(world), member)
     assert len(world.late) == 1
@@ -173,7 +173,7 @@ def test_a_late_original_meets_the_key_of_its_fence(world, member):
     assert (world.done(), rows(world)) == (1, (1, 1))
 
 
-def test_without_a_token_the_unknown_outcome_is_the_callers(world, member):
+def test_commit_unknown_is_raised_without_exactly_once(world, member):
     script(world, "answer lost")
     with pytest.raises(CommitUnknown) as caught:
         run(attempts(world, exactly_once=False), member)
@@ -183,7 +183,7 @@ def test_without_a_token_the_unknown_outcome_is_the_callers(world, member):
 
 
 @pytest.mark.parametrize("outcome", ["answer lost", "request lost"])
-def test_a_token_that_was_given_up_can_be_asked_for_later(world, member, outcome):
+def test_token_of_an_unknown_commit_can_be_resolved_later(world, member, outcome):
     script(world, outcome, begins=[False, False, *[True] * 1000])  # the second makes the table
     with pytest.raises(CommitUnknown) as caught:
         run(attempts(world, deadline=5.0), member)
@@ -196,14 +196,14 @@ def test_a_token_that_was_given_up_can_be_asked_for_later(world, member, outcome
         assert answer is (outcome == "answer lost")
 
 
-def test_a_token_is_not_judged_when_rows_of_its_age_may_be_gone(world, member):
+def test_outcome_of_an_expired_token_stays_unknown(world, member):
     token = TransactionToken(b"x" * 16, 1800)
     world.now = 1800.0
     with pytest.raises(CommitUnknown):
         world.drive(resolve(member, token, 3600.0, world.clocks, 9999.0))
 
 
-def test_a_cancelled_commit_is_not_settled_behind_the_programs_back(world, member):
+def test_cancelled_commit_raises_commit_unknown_without_a_lookup(world, member):
     script(world, "cancelled")
     with pytest.raises(CommitUnknown) as caught:
         run(attempts(world), member)
@@ -218,7 +218,7 @@ def rows_or_none(world):
 
 
 @pytest.mark.parametrize("retries", [0, 1, 5])
-def test_retries_are_counted(world, member, retries):
+def test_retries_are_limited_and_reported_to_on_retry(world, member, retries):
     script(world, begins=[True] * 100)
     told = []
     with pytest.raises(NotLeader):
@@ -257,7 +257,7 @@ def test_a_transaction_within_another_is_refused_and_the_outer_one_stays(world, 
     assert world.state.in_transaction
 
 
-def test_what_interrupts_a_commit_says_that_its_outcome_is_unknown(world, member):
+def test_ctrl_c_during_commit_has_commit_unknown_as_its_cause(world, member):
     script(world, "interrupted")
     once = attempts(world)
     world.drive(once.begin(member))
@@ -280,7 +280,7 @@ def test_what_interrupts_a_commit_says_that_its_outcome_is_unknown(world, member
         {"retries": -1},
     ],
 )
-def test_policies_that_make_no_sense(policy):
+def test_invalid_retry_policies_are_refused(policy):
     with pytest.raises(InterfaceError):
         Policy(**policy)
 
@@ -288,13 +288,13 @@ def test_policies_that_make_no_sense(policy):
 @pytest.mark.parametrize(
     "text", [None, "", "-", "00-1", "zz" * 16 + "-1", "00" * 16, "00" * 16 + "-x"]
 )
-def test_texts_that_are_no_tokens(text):
+def test_malformed_tokens_are_refused(text):
     with pytest.raises(InterfaceError):
         TransactionToken.parse(text)
 
 
 @given(st.binary(min_size=16, max_size=16), st.integers(0, 2**40))
-def test_a_token_survives_its_text(key, until):
+def test_token_round_trips_through_text(key, until):
     assert TransactionToken.parse(str(TransactionToken(key, until))) == TransactionToken(key, until)
 
 
@@ -333,7 +333,7 @@ def test_the_token_is_not_counted_as_a_change(world, member):
     assert member.changes == 2
 
 
-def test_no_error_after_the_commit_repeats_the_transaction(world):
+def test_error_after_the_commit_causes_no_retry(world):
     """A pool may fail when it takes the connection back."""
     done = attempts(world)
     run(done, Member(world))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dqlite_dbapi.core.rows import RowBuffer
 
 
-def test_rows_that_another_thread_appends_move_no_others():
+def test_appending_rows_does_not_shift_the_fetch_position():
     rows = RowBuffer(("a",), [(1,), (2,), (3,)], more=True)
     rows.take(1)
     index = rows.index  # as a thread has read it that fetches a row

@@ -84,7 +84,7 @@ def sending(steps):
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_commit_is_awaited_while_it_goes_on(driver_connect, autocommit):
+def test_commit_outlasts_the_timeout_while_it_makes_progress(driver_connect, autocommit):
     heard, options = [], {"autocommit": True, "timeout": LIMIT} if autocommit else {}
     with (
         Leader(sending(range(2))) as leader,
@@ -100,7 +100,7 @@ def test_a_commit_is_awaited_while_it_goes_on(driver_connect, autocommit):
         assert db.execute("DELETE FROM t").rowcount == 1
 
 
-def test_a_commit_waits_for_its_turn(driver_connect):
+def test_commit_outlasts_the_timeout_while_queued_behind_another(driver_connect):
     lists = ([[OTHER, "b", step, 9], [OURS, "a", 0, 9]] for step in range(2))
     with Leader(lists) as leader, closing(driver_connect(leader.address, "a")) as db:
         commit_within_the_limit(db)
@@ -124,7 +124,7 @@ def test_a_commit_without_progress_is_given_up(driver_connect, transport, lists,
         assert leader.polls <= polls
 
 
-def test_the_limit_of_a_transaction_holds_for_its_commit(driver_connect):
+def test_transaction_timeout_ends_a_commit_despite_progress(driver_connect):
     with (
         Leader(sending(count())) as leader,
         closing(driver_connect(leader.address, "a", transaction_timeout=2)) as db,
@@ -147,9 +147,7 @@ def short_default(monkeypatch):
     return seconds
 
 
-def test_a_change_of_the_schema_may_take_longer_than_the_default(
-    connect, single, short_default, monkeypatch
-):
+def test_ddl_may_outlast_the_default_timeout(connect, single, short_default, monkeypatch):
     poll, polls = RequestProgress.poll, count(1)
 
     def poll_and_cancel(progress, *arguments):
@@ -165,7 +163,7 @@ def test_a_change_of_the_schema_may_take_longer_than_the_default(
         connection.execute(f"CREATE TABLE t AS {ENDLESS}")
 
 
-def test_other_limits_of_statements_hold(short_default, connect, table):
+def test_default_timeout_ends_dml_and_an_explicit_one_ends_ddl(short_default, connect, table):
     with pytest.raises(Timeout):
         connect().execute(f"INSERT INTO t (value) {ENDLESS}")
     with pytest.raises(Timeout):  # as much as the default, but chosen

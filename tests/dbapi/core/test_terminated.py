@@ -91,7 +91,7 @@ def assert_terminated(error, kind=ConnectionLost):
 
 @pytest.mark.parametrize("write", ["small", "large", "many", "script with BEGIN"])
 @pytest.mark.parametrize("begin", ["deferred", "immediate", "concurrent"])
-def test_the_first_write_of_a_transaction(connect, error_of, begin, write):
+def test_terminated_first_write_of_a_transaction_is_not_retried(connect, error_of, begin, write):
     db = connect(begin=begin)
     assert_terminated(error_of(db, WRITES[write]))
     db.rollback()
@@ -99,7 +99,7 @@ def test_the_first_write_of_a_transaction(connect, error_of, begin, write):
 
 
 @pytest.mark.parametrize("write", ["small", "large", "many", "script"])
-def test_an_autocommit_write(connect, error_of, write):
+def test_terminated_autocommit_write_is_not_retried(connect, error_of, write):
     db = connect(autocommit=True)
     error = error_of(db, WRITES[write])
     if db.options.failover == "raise":
@@ -110,7 +110,7 @@ def test_an_autocommit_write(connect, error_of, write):
 
 @pytest.mark.parametrize("write", ["large", "many"])
 @pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT s"])
-def test_a_write_after_only_begin(connect, error_of, begin, write):
+def test_terminated_write_after_begin_also_fails_the_commit(connect, error_of, begin, write):
     db = connect(autocommit=True)
     db.execute(begin)
     assert_terminated(error_of(db, WRITES[write]))
@@ -120,12 +120,12 @@ def test_a_write_after_only_begin(connect, error_of, begin, write):
 
 
 @pytest.mark.parametrize("write", ["large", "script with BEGIN"])
-def test_a_write_that_was_sent_again_after_a_loss(connect, error_of, proxy, write):
+def test_resent_write_reports_its_termination(connect, error_of, proxy, write):
     proxy.trigger, proxy.mishaps = b"DELETE", ["request"]
     assert_terminated(error_of(connect([proxy.address]), WRITES[write]))
 
 
-def test_a_connection_with_a_temporary_table(connect, error_of):
+def test_termination_is_reported_despite_a_lost_temporary_table(connect, error_of):
     db = connect()
     db.executescript("CREATE TEMP TABLE own (a)")
     assert_terminated(error_of(db, WRITES["small"]))
@@ -134,13 +134,13 @@ def test_a_connection_with_a_temporary_table(connect, error_of):
 @pytest.mark.parametrize(
     ("begin", "sql"), [("deferred", INSERT), ("immediate", INSERT), ("deferred", "BEGIN IMMEDIATE")]
 )
-def test_a_wait_for_the_write_lock(connect, error_of, other, begin, sql):
+def test_terminated_wait_for_the_write_lock_is_not_retried(connect, error_of, other, begin, sql):
     other.execute("BEGIN IMMEDIATE")
     assert_terminated(error_of(connect(begin=begin), lambda db: db.execute(sql)))
 
 
 @pytest.mark.parametrize("sql", [INSERT, "BEGIN", "BEGIN IMMEDIATE", "SELECT 1"])
-def test_a_session_without_work_is_replaced(connect, terminate, sql):
+def test_terminated_idle_session_reconnects_silently(connect, terminate, sql):
     db = connect()
     db.execute(INSERT)
     db.rollback()
@@ -152,7 +152,9 @@ def test_a_session_without_work_is_replaced(connect, terminate, sql):
 @pytest.mark.parametrize("sql", [RUNAWAY, ENDLESS], ids=["write", "read"])
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("begin", ["immediate", "concurrent"])
-def test_a_function_that_runs_away(driver, connect, error_of, begin, exactly_once, sql):
+def test_run_transaction_does_not_retry_a_terminated_statement(
+    driver, connect, error_of, begin, exactly_once, sql
+):
     db = connect()
     pool = driver.lender(db)
     run = partial(driver.run, pool, begin=begin, exactly_once=exactly_once)
@@ -161,7 +163,9 @@ def test_a_function_that_runs_away(driver, connect, error_of, begin, exactly_onc
 
 
 @pytest.mark.parametrize("then", ["commit", "write", "catch", "lock", "fetch", "close", "skip"])
-def test_a_function_that_is_idle(driver, connect, terminate, then):
+def test_run_transaction_does_not_retry_when_terminated_while_idle(
+    driver, connect, terminate, then
+):
     def function(tx):
         runs.append(tx.execute(INSERT))
         rows = tx.execute(MANY_ROWS if then in ("fetch", "close", "skip") else "SELECT 1")
@@ -182,7 +186,9 @@ def test_a_function_that_is_idle(driver, connect, terminate, then):
 
 
 @pytest.mark.parametrize("other_error", ["timeout", "lock", "rows"])
-def test_another_error_does_not_hide_it(driver, connect, terminate, other_error, monkeypatch):
+def test_another_error_does_not_hide_the_termination(
+    driver, connect, terminate, other_error, monkeypatch
+):
     def function(tx):
         runs.append(tx.execute(INSERT))
         if other_error == "lock":
@@ -204,7 +210,7 @@ def test_another_error_does_not_hide_it(driver, connect, terminate, other_error,
     assert len(runs) == 1
 
 
-def test_the_question_ends_with_the_transactions_time(connect, proxy, monkeypatch):
+def test_lookup_of_the_disconnect_reason_obeys_the_transaction_timeout(connect, proxy, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.commit_outcome._REASON_TIMEOUT", 3600)
     monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.MAX_SEARCH_TIME", 3600)
     db = connect([proxy.address], timeout=3600, transaction_timeout=3600)
@@ -224,7 +230,9 @@ def test_a_statement_that_breaks_each_connection_is_sent_twice(driver, connect, 
     assert proxy.mishaps == ["request"]
 
 
-def test_a_function_whose_commit_waits(driver, connect, operator, terminate, other, database):
+def test_run_transaction_does_not_retry_a_terminated_commit(
+    driver, connect, operator, terminate, other, database
+):
     def function(tx):
         tx.execute(INSERT)
         runs.append(other.execute("BEGIN IMMEDIATE"))
@@ -241,7 +249,7 @@ def test_a_function_whose_commit_waits(driver, connect, operator, terminate, oth
     assert len(runs) == 1
 
 
-def test_a_second_commit_is_not_retryable_either(connect, terminate):
+def test_repeated_commit_after_termination_is_not_retryable(connect, terminate):
     db = connect()
     db.execute(INSERT)
     terminate(db)
@@ -252,7 +260,7 @@ def test_a_second_commit_is_not_retryable_either(connect, terminate):
 
 
 @pytest.mark.slow
-def test_a_full_leader_is_not_taken_for_a_crashed_one(driver_open):
+def test_termination_is_not_retryable_when_the_leader_has_no_free_connections(driver_open):
     with LocalCluster(1, launcher=("sh", "-c", 'ulimit -n 256; exec "$@"', "sh")) as cluster:
         db = driver_open(cluster.addresses)
         db.execute("CREATE TABLE t (a)")
@@ -266,7 +274,7 @@ def test_a_full_leader_is_not_taken_for_a_crashed_one(driver_open):
         assert not caught.value.is_retryable
 
 
-def test_an_autocommit_executemany_says_which_rows_stay(driver_open, error_of, monkeypatch):
+def test_terminated_executemany_says_which_rows_are_committed(driver_open, error_of, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.batch.executemany._MAX_ROWS", 1)
     db = driver_open(autocommit=True)
     db.execute("CREATE TABLE u (a)")

@@ -30,7 +30,7 @@ def set_zone(single, monkeypatch):
 
 
 @pytest.mark.parametrize("zone", ZONES)
-def test_local_times_are_those_of_a_file(single, database, set_zone, zone):
+def test_localtime_and_utc_modifiers_match_sqlite3(single, database, set_zone, zone):
     set_zone(zone)
     changes = [int(each) + step for each in zone_text().split()[2::2] for step in (-1, 0, 3600)]
     moments = [
@@ -56,7 +56,7 @@ def test_local_times_are_those_of_a_file(single, database, set_zone, zone):
     ]
 
 
-def test_the_schema_and_parameters_use_it_too(connect, set_zone):
+def test_client_time_zone_applies_to_defaults_views_and_parameters(connect, set_zone):
     set_zone("Asia/Tokyo")
     connection = connect(autocommit=True)
     connection.execute("CREATE TABLE t (a DEFAULT (time('22:00', 'localtime')))")
@@ -77,7 +77,7 @@ def test_a_connection_follows_tzset(connection, set_zone):
         assert connection.execute("SELECT * FROM v").fetchone() == (wanted,)
 
 
-def test_a_member_that_takes_no_zone_is_named_once(connect, set_zone, caplog, monkeypatch):
+def test_member_without_time_zone_support_warns_once(connect, set_zone, caplog, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.leader_session.zone_text", lambda: "")
     monkeypatch.setattr("dqlite_dbapi.protocol.session.Session.knows_program", False)
 

@@ -48,7 +48,7 @@ def after(*script):
         (['SAVEPOINT "A b"', 'RELEASE "a B"'], False),
     ],
 )
-def test_what_opens_and_ends_a_transaction(script, is_open):
+def test_transaction_state_follows_the_executed_statements(script, is_open):
     assert after(*script).is_open is is_open
 
 
@@ -73,12 +73,12 @@ def test_what_opens_and_ends_a_transaction(script, is_open):
         (["BEGIN"], "ROLLBACK", False),
     ],
 )
-def test_what_makes_work_durable(script, sql, commits):
+def test_statements_that_commit_are_recognised(script, sql, commits):
     assert after(*script).commits(classify(sql)) is commits
 
 
 @pytest.mark.parametrize("code", [10506, 10, 778, 4])
-def test_codes_that_leave_a_commit_unknown(code):
+def test_ambiguous_error_codes_become_commit_unknown(code):
     error = outcome(from_failure(code, "x", "a:1"), commits=True)
     assert isinstance(error, CommitUnknown)
     assert (error.is_ambiguous, error.is_retryable, error.is_disconnect) == (True, False, True)
@@ -101,7 +101,7 @@ def test_a_lost_answer_leaves_a_commit_unknown(kind):
         (261, "x", Busy),
     ],
 )
-def test_codes_after_which_nothing_was_applied(code, message, kind):
+def test_error_codes_that_mean_not_applied_are_retryable(code, message, kind):
     error = outcome(from_failure(code, message), commits=True)
     assert isinstance(error, kind)
     assert (error.is_retryable, error.is_ambiguous) == (True, False)
@@ -117,5 +117,5 @@ def test_final_errors_are_neither_retryable_nor_ambiguous(code, kind):
     assert (error.is_retryable, error.is_ambiguous, error.is_disconnect) == (False,) * 3
 
 
-def test_a_real_lack_of_memory_is_no_lost_leader():
+def test_out_of_memory_is_not_a_disconnect():
     assert not from_failure(7, "out of memory").is_disconnect

@@ -41,7 +41,7 @@ def connection(open_one):
     return open_one()
 
 
-def test_rows_are_in_the_cluster(connection, url):
+def test_rows_written_through_a_link_reach_the_cluster(connection, url):
     connection.execute("CREATE TABLE t (a)")
     with connection:
         connection.executemany("INSERT INTO t VALUES (?)", [(1,), (2,)])
@@ -58,7 +58,7 @@ def test_transactions_begin_as_in_sqlite3(connection):
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
-def test_a_write_after_with_is_committed_by_itself(connection, open_one):
+def test_write_that_starts_with_a_cte_autocommits(connection, open_one):
     """In `sqlite3` too, so programs do not commit it."""
     connection.execute("CREATE TABLE t (a)")
     connection.execute("WITH x AS (SELECT 5) INSERT INTO t SELECT * FROM x")
@@ -66,7 +66,7 @@ def test_a_write_after_with_is_committed_by_itself(connection, open_one):
     assert open_one().execute("SELECT * FROM t").fetchall() == [(5,)]
 
 
-def test_a_mistake_begins_no_transaction(open_one):
+def test_insert_into_a_missing_table_begins_no_transaction(open_one):
     """Programs that expect it do not roll back, and would keep others from writing."""
     connection = open_one(isolation_level="IMMEDIATE")
     with pytest.raises(standard.OperationalError, match="no such table"):
@@ -78,14 +78,14 @@ def test_a_mistake_begins_no_transaction(open_one):
     assert connection.in_transaction
 
 
-def test_no_result_is_no_error(connection):
+def test_fetching_without_a_result_returns_no_rows(connection):
     cursor = connection.execute("CREATE TABLE t (a)")
     assert (cursor.fetchone(), cursor.fetchall(), cursor.fetchmany(3)) == (None, [], [])
     assert list(connection.execute("-- only a comment")) == []
     assert list(connection.execute("")) == []
 
 
-def test_columns_have_names_only(connection):
+def test_description_has_only_column_names(connection):
     cursor = connection.execute("SELECT 1 AS one")
     assert cursor.description == (("one", None, None, None, None, None, None),)
     assert connection.execute("CREATE TABLE t (a)").description is None
@@ -113,7 +113,7 @@ def test_errors_have_the_names_of_sqlite3(connection, open_one):
     assert str(caught.value) == "database is locked"
 
 
-def test_errors_of_reads_have_them_too(url):
+def test_read_errors_have_the_class_names_of_sqlite3(url):
     with (
         closing(sqlite3.connect(f"{url}?timeout=0.5")) as connection,
         pytest.raises(standard.OperationalError) as caught,
@@ -126,7 +126,7 @@ def test_foreign_keys_are_off(connection):
     assert connection.execute("PRAGMA foreign_keys").fetchone() == (0,)
 
 
-def test_subclasses_and_factories(linked):
+def test_connection_and_cursor_subclasses_work_as_factories(linked):
     class Loud(sqlite3.Cursor):
         def execute(self, sql, parameters=()):
             return super().execute(sql.replace("%s", "?"), parameters)
@@ -143,14 +143,14 @@ def test_subclasses_and_factories(linked):
         assert cursor.fetchone() == (5,)
 
 
-def test_rows_by_name(connection):
+def test_row_factory_gives_access_by_column_name(connection):
     connection.row_factory = sqlite3.Row
     row = connection.execute("SELECT 1 AS one").fetchone()
     assert isinstance(row, sqlite3.Row)
     assert (row["one"], row.keys()) == (1, ["one"])
 
 
-def test_converters_of_the_process(open_one, monkeypatch):
+def test_module_level_converters_are_applied(open_one, monkeypatch):
     monkeypatch.setattr(sqlite3, "converters", dict(sqlite3.converters))
     sqlite3.register_converter("JSON", json.loads)
     sqlite3.register_converter("money", lambda raw: Decimal(raw.decode()))
@@ -164,14 +164,14 @@ def test_converters_of_the_process(open_one, monkeypatch):
             standard.converters.pop(name)
 
 
-def test_an_empty_text_is_not_converted(open_one):
+def test_empty_text_in_a_date_column_is_read_as_none(open_one):
     typed = open_one(detect_types=sqlite3.PARSE_DECLTYPES)
     typed.execute("CREATE TABLE t (a DATE, b TIMESTAMP)")
     typed.execute("INSERT INTO t VALUES ('', '')")
     assert typed.execute("SELECT * FROM t").fetchone() == (None, None)
 
 
-def test_adapters_of_the_process(connection):
+def test_objects_are_adapted_through_conform(connection):
     class Point:
         def __conform__(self, protocol):
             return "1;2" if protocol is sqlite3.PrepareProtocol else None
@@ -179,13 +179,13 @@ def test_adapters_of_the_process(connection):
     assert connection.execute("SELECT ?", (Point(),)).fetchone() == ("1;2",)
 
 
-def test_iterdump_has_the_open_transaction(connection):
+def test_iterdump_includes_uncommitted_rows(connection):
     connection.execute("CREATE TABLE t (a)")
     connection.execute("INSERT INTO t VALUES (1)")
     assert 'INSERT INTO "t" VALUES(1);' in list(connection.iterdump())
 
 
-def test_backup_into_a_file_and_back(connection, url, tmp_path):
+def test_backup_round_trips_through_a_file(connection, url, tmp_path):
     connection.execute("CREATE TABLE t (a)")
     with connection:
         connection.execute("INSERT INTO t VALUES (1)")
@@ -201,7 +201,7 @@ def test_backup_into_a_file_and_back(connection, url, tmp_path):
     assert connection.execute("SELECT * FROM t").fetchall() == [(1,), (2,)]
 
 
-def test_a_function_that_members_lack(connection):
+def test_function_that_members_lack_is_refused_with_a_hint(connection):
     with pytest.raises(standard.NotSupportedError, match=r"--functions title/1=json:loads"):
         connection.create_function("title", 1, json.loads)
     with pytest.raises(standard.NotSupportedError, match="--functions title/1=MODULE:NAME"):
@@ -222,12 +222,12 @@ def test_members_have_djangos_regexp_and_lack_its_other_functions(connection, op
     typed.create_function("regexp", 2, functions._sqlite_regexp, deterministic=True)
 
 
-def test_sqlites_own_function_is_not_replaced_in_silence(connection):
+def test_overriding_a_built_in_function_is_refused(connection):
     with pytest.raises(standard.NotSupportedError, match="'lower'"):
         connection.create_function("lower", 1, str.lower)
 
 
-def test_extensions_are_those_of_the_members(url):
+def test_load_extension_accepts_only_extensions_that_members_have(url):
     path = sqlite_vec.loadable_path()
     with closing(ClusterConnection(url)) as connection:
         connection.enable_load_extension(True)  # programs do so before they need one
@@ -241,7 +241,7 @@ def test_extensions_are_those_of_the_members(url):
         assert connection.execute("SELECT vec_length('[1, 2]')").fetchone() == (2,)
 
 
-def test_switches_have_their_effect_or_are_refused(url):
+def test_setconfig_takes_effect_or_is_refused(url):
     keys, triggers, defensive, quotes = 1002, 1003, 1010, 1013  # SQLITE_DBCONFIG_*
     with closing(ClusterConnection(url)) as connection:
         connection.setconfig(keys)
@@ -273,14 +273,14 @@ def test_statements_may_be_as_large_as_the_limits_say(url):
             connection.setlimit(length, 100)
 
 
-def test_the_module_tells_a_version_that_files_and_members_have(connection):
+def test_sqlite_version_exceeds_neither_the_local_nor_the_members_version(connection):
     (text,) = connection.execute("SELECT sqlite_version()").fetchone()
     members = tuple(map(int, text.split(".")))
     assert min(standard.sqlite_version_info, (3, 53)) <= sqlite3.sqlite_version_info
     assert sqlite3.sqlite_version_info <= min(standard.sqlite_version_info, members)
 
 
-def test_what_needs_a_file_says_so(connection):
+def test_authorizer_and_vacuum_into_raise_not_supported(connection):
     with pytest.raises(standard.NotSupportedError, match="set_authorizer"):
         connection.set_authorizer(print)
     connection.set_authorizer(None)
@@ -304,7 +304,7 @@ def test_a_progress_handler_ends_a_statement(connection):
         connection.set_progress_handler(None, 1000)
 
 
-def test_read_only(linked):
+def test_read_only_uri_refuses_writes(linked):
     with closing(sqlite3.connect(f"file:{linked}?mode=ro", uri=True)) as connection:
         assert connection.execute("SELECT 1").fetchone() == (1,)
         with pytest.raises(standard.OperationalError, match="readonly"):

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.versions
 URL = "dqlite://127.0.0.1:9001/shop?host=127.0.0.1:9002"
 
 
-def test_a_link_stands_for_its_database(tmp_path):
+def test_link_file_resolves_to_its_url(tmp_path):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     assert find_database(file) == find_database(str(file)) == URL
@@ -31,7 +31,7 @@ def test_a_link_stands_for_its_database(tmp_path):
     assert find_database(f"file:{file}?cache=shared", uri=True) == URL
 
 
-def test_programs_find_a_database_in_a_link(tmp_path):
+def test_link_has_a_sqlite_header_but_sqlite_cannot_write_to_it(tmp_path):
     """Some look at the beginning of the file first, as SQLAlchemy-Utils' database_exists()."""
     local, file = tmp_path / "local.db", tmp_path / "shop.db"
     with closing(sqlite3.connect(local)) as connection:
@@ -54,7 +54,7 @@ def test_a_file_with_only_the_url_is_a_link(tmp_path):
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
 @pytest.mark.parametrize("url", ["dqlite://ann:hush@h:1/db", f"{URL}&tls_key_password=hush"])
-def test_a_link_keeps_its_password_to_its_owner(tmp_path, caplog, url):
+def test_password_in_a_link_is_readable_only_by_its_owner(tmp_path, caplog, url):
     file = tmp_path / "shop.db"
     write_link(file, url)
     file.unlink()
@@ -65,7 +65,7 @@ def test_a_link_keeps_its_password_to_its_owner(tmp_path, caplog, url):
 
 
 @pytest.mark.parametrize("option", ["password_file", "secret_file"])
-def test_the_file_of_a_login_is_found_from_any_directory(tmp_path, monkeypatch, option):
+def test_relative_credential_path_in_a_link_works_from_any_directory(tmp_path, monkeypatch, option):
     (tmp_path / "data").mkdir()
     monkeypatch.chdir(tmp_path)
     write_link(tmp_path / "data" / "shop.db", f"{URL}&{option}=key")
@@ -73,22 +73,22 @@ def test_the_file_of_a_login_is_found_from_any_directory(tmp_path, monkeypatch, 
     assert unquote(find_database("shop.db")) == f"{URL}&{option}={tmp_path / 'key'}"
 
 
-def test_a_url_stands_for_itself():
+def test_url_resolves_to_itself():
     assert find_database(URL) == URL
 
 
 @pytest.mark.parametrize("name", ["", ":memory:", "missing.db", "file::memory:", "a\0b", "."])
-def test_other_names_belong_to_sqlite(name):
+def test_memory_and_missing_file_names_are_left_to_sqlite(name):
     assert find_database(name) is None
 
 
-def test_a_database_in_memory_belongs_to_sqlite(tmp_path):
+def test_memory_mode_ignores_a_link_of_the_same_name(tmp_path):
     write_link(tmp_path / "shop.db", URL)
     assert find_database(f"file:{tmp_path}/shop.db?mode=memory", uri=True) is None
 
 
 @pytest.mark.parametrize("content", ["", "text", f"# {URL}", f"{URL}\nmore", "dqlite://\udcff"])
-def test_other_files_are_no_links(tmp_path, content):
+def test_files_with_other_content_are_not_links(tmp_path, content):
     file = tmp_path / "notes"
     file.write_bytes(content.encode("utf-8", "surrogateescape"))
     assert read_link(file) is None
@@ -116,7 +116,7 @@ def test_the_check_for_a_link_keeps_the_locks_on_a_database(tmp_path):
             other.execute("INSERT INTO t VALUES (1)")
 
 
-def test_a_link_passed_to_run_counts_without_the_file(tmp_path, monkeypatch):
+def test_link_from_the_environment_works_without_its_file(tmp_path, monkeypatch):
     monkeypatch.setenv(VARIABLE, json.dumps({str(tmp_path / "shop.db"): URL}))
     monkeypatch.chdir(tmp_path)
     assert find_database("shop.db") == find_database("./shop.db") == URL
@@ -126,7 +126,7 @@ def test_a_link_passed_to_run_counts_without_the_file(tmp_path, monkeypatch):
     assert find_database("other.db") is None
 
 
-def test_other_names_of_the_same_file(tmp_path, monkeypatch):
+def test_link_is_found_through_symlinked_folders(tmp_path, monkeypatch):
     """A folder of a release is often a symbolic link, and programs resolve it."""
     (tmp_path / "releases" / "1").mkdir(parents=True)
     (tmp_path / "current").symlink_to("releases/1")
@@ -139,7 +139,7 @@ def test_other_names_of_the_same_file(tmp_path, monkeypatch):
     assert find_database(other) == URL
 
 
-def test_a_symbolic_link_stays(tmp_path):
+def test_writing_a_link_keeps_a_symlink_at_its_path(tmp_path):
     (tmp_path / "shop.db").symlink_to("real.db")
     write_link(tmp_path / "shop.db", URL)
     assert read_link(tmp_path / "real.db") == read_link(tmp_path / "shop.db") == URL
@@ -164,7 +164,7 @@ def test_a_link_that_a_program_removes_is_written_again(tmp_path, caplog, habit)
 
 
 @pytest.mark.parametrize("habit", HABITS)
-def test_a_link_without_a_copy_is_remembered(tmp_path, habit):
+def test_removed_link_without_a_backup_is_rewritten_from_memory(tmp_path, habit):
     file = tmp_path / "shop.db"
     file.write_text(URL)
     assert find_database(file) == URL
@@ -173,7 +173,7 @@ def test_a_link_without_a_copy_is_remembered(tmp_path, habit):
 
 
 @pytest.mark.parametrize("is_told", [False, True])
-def test_a_database_in_place_of_a_link_is_named_once(tmp_path, own_log, monkeypatch, is_told):
+def test_sqlite_file_in_place_of_a_link_warns_once(tmp_path, own_log, monkeypatch, is_told):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     monkeypatch.setenv(VARIABLE, json.dumps({str(file): URL} if is_told else {}))
@@ -185,7 +185,7 @@ def test_a_database_in_place_of_a_link_is_named_once(tmp_path, own_log, monkeypa
     assert ("is ignored" if is_told else f"`rm -f {backup_path(file)}`") in message
 
 
-def test_a_link_is_given_up_with_its_copy(tmp_path, own_log):
+def test_link_is_forgotten_when_its_backup_is_deleted_too(tmp_path, own_log):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     file.unlink()

@@ -28,7 +28,7 @@ def test_every_name_of_sqlite3_is_there():
         assert public <= {*dir(getattr(sqlite3, kind))}
 
 
-def test_python_does_the_work(connection, tmp_path):
+def test_local_databases_are_handled_by_the_standard_sqlite3(connection, tmp_path):
     connection.create_function("twice", 1, lambda value: 2 * value)
     assert connection.execute("SELECT twice(4)").fetchone() == (8,)
     with closing(sqlite3.connect(tmp_path / "local.db")) as local:
@@ -37,7 +37,7 @@ def test_python_does_the_work(connection, tmp_path):
         assert local.execute("SELECT name FROM sqlite_master").fetchall() == [("t",)]
 
 
-def test_attributes_are_passed_on(connection):
+def test_attributes_are_forwarded_to_the_wrapped_connection(connection):
     connection.row_factory = sqlite3.Row
     connection.isolation_level = None
     assert connection.execute("SELECT 1 AS one").fetchone()["one"] == 1

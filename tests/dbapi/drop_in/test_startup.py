@@ -26,14 +26,14 @@ connection.close()
 """
 
 
-def test_a_program_finds_the_database(linked, run_below):
+def test_unchanged_program_reaches_the_cluster_under_run(linked, run_below):
     done = run_below(WRITE)
     assert (done.stdout, done.returncode) == ("(1,)\n", 0), done.stderr
     assert run_below(WRITE).stdout == "(2,)\n"
 
 
 @pytest.mark.parametrize("method", ["spawn", "fork", "forkserver"])
-def test_processes_of_a_program_do_too(linked, run_below, tmp_path, method):
+def test_child_processes_reach_the_cluster_under_run(linked, run_below, tmp_path, method):
     (tmp_path / "work.py").write_text(f"def write(_):\n    exec({WRITE!r})\n")
     code = (
         "import multiprocessing, work\n"
@@ -43,7 +43,7 @@ def test_processes_of_a_program_do_too(linked, run_below, tmp_path, method):
     assert done.stdout == "(1,)\n", done.stderr
 
 
-def test_threads_that_import_it_at_the_same_time(linked, run_below):
+def test_threads_can_import_sqlite3_at_the_same_time(linked, run_below):
     code = f"""
 import sys, threading
 sys.setswitchinterval(1e-6)
@@ -70,7 +70,7 @@ print(found == [{{"n": 1}}] * 8)
     assert done.stdout == "(1,)\nTrue\n", done.stderr
 
 
-def test_a_missing_file_is_still_the_database(url, run_below, tmp_path):
+def test_link_flag_works_after_the_program_deletes_the_file(url, run_below, tmp_path):
     code = f"import os; assert os.path.exists('app.db'); os.remove('app.db')\n{WRITE}"
     assert run_below(code, "--link", f"app.db={url}").stdout == "(1,)\n"
     assert run_below(WRITE, "--link", f"app.db={url}").stdout == "(2,)\n"
@@ -83,7 +83,7 @@ def test_a_program_that_deletes_its_link_is_warned(linked, run_below):
     assert "app.db was missing or empty" in done.stderr
 
 
-def test_an_old_python_gets_its_own_module(run_below):
+def test_unsupported_python_gets_the_standard_sqlite3(run_below):
     file = Path(dqlite_dbapi.__file__).with_name("startup") / "sqlite3" / "__init__.py"
     tree = ast.parse(file.read_text(encoding="utf-8"), feature_version=(3, 4))
     assert "__future__" not in ast.dump(tree)
@@ -94,14 +94,14 @@ def test_an_old_python_gets_its_own_module(run_below):
     assert run_below(code).stdout == "_sqlite3\n"
 
 
-def test_a_folder_that_the_program_makes(url, run_below):
+def test_link_is_written_into_a_folder_that_the_program_creates(url, run_below):
     code = f"import os; os.mkdir('data'); os.chdir('data')\n{WRITE}\nprint(os.listdir())"
     done = run_below(code, "--link", f"data/app.db={url}")
     assert done.stdout == "(1,)\n['app.db']\n", done.stderr
     assert "the link app.db will be written when the program opens it" in done.stderr
 
 
-def test_sqlalchemy_by_the_name_of_the_file(linked, run_below):
+def test_sqlalchemy_sqlite_url_reaches_the_cluster_through_a_link(linked, run_below):
     code = """
 import datetime
 import sqlalchemy as sa
@@ -120,12 +120,12 @@ engine.dispose()
     assert done.stdout == found, done.stderr
 
 
-def test_a_program_that_imports_the_module_itself(linked, run_below):
+def test_explicit_import_of_the_drop_in_gives_the_same_module(linked, run_below):
     done = run_below("import dqlite_dbapi.sqlite3 as ours, sqlite3; print(ours is sqlite3)")
     assert done.stdout == "True\n", done.stderr
 
 
-def test_the_shell_that_sqlite3_has_since_python_3_12(linked, run_below):
+def test_sqlite3_module_shell_works_on_a_link(linked, run_below):
     command = [sys.executable, "-m", "sqlite3", str(linked), "SELECT 5"]
     done = run_below(f"import subprocess; exit(subprocess.run({command}).returncode)")
     command[3] = ":memory:"
@@ -134,7 +134,7 @@ def test_the_shell_that_sqlite3_has_since_python_3_12(linked, run_below):
     assert (done.returncode, done.stdout, done.stderr) == expected
 
 
-def test_without_run_a_link_is_no_database(linked):
+def test_standard_sqlite3_refuses_a_link_file(linked):
     with (
         closing(sqlite3.connect(linked)) as connection,
         pytest.raises(sqlite3.DatabaseError, match="not a database"),
@@ -142,6 +142,6 @@ def test_without_run_a_link_is_no_database(linked):
         connection.execute("SELECT * FROM sqlite_master")
 
 
-def test_an_isolated_interpreter_says_so(linked, run_below):
+def test_isolated_interpreter_fails_to_open_a_link(linked, run_below):
     done = run_below(WRITE, python=(sys.executable, "-I"))
     assert "file is not a database" in done.stderr

@@ -42,7 +42,7 @@ def _content_of(target):
 # -- what is kept
 
 
-def test_everything_is_kept(copies, target, full, full_path):
+def test_restore_preserves_schema_and_rows(copies, target, full, full_path):
     loaded = copies.restore(target, full_path, check=True)
     assert _content_of(target) == content(full.execute)
     assert loaded.tables["plain"] == len(VALUES) + 2
@@ -51,7 +51,7 @@ def test_everything_is_kept(copies, target, full, full_path):
     assert (loaded.resumed, loaded.violations) == (False, 0)
 
 
-def test_a_connection_as_the_source_stays_as_it_was(copies, target, full):
+def test_restore_leaves_the_source_connection_unchanged(copies, target, full):
     full.row_factory = sqlite3.Row
     full.text_factory = bytes
     copies.restore(target, full, check=True)
@@ -62,12 +62,12 @@ def test_a_connection_as_the_source_stays_as_it_was(copies, target, full):
     assert _content_of(target) == content(full.execute)
 
 
-def test_small_batches(copies, target, full, full_path):
+def test_restore_with_batch_size_one_copies_everything(copies, target, full, full_path):
     copies.restore(target, full_path, batch=1)
     assert _content_of(target) == content(full.execute)
 
 
-def test_a_dump_comes_back(copies, target, full, single, database, tmp_path, full_path):
+def test_dump_and_restore_round_trip(copies, target, full, single, database, tmp_path, full_path):
     copies.restore(target, full_path)
     copies.dump(target, tmp_path / "back.db")
     other = parse(single.addresses, f"_{database}")
@@ -76,7 +76,7 @@ def test_a_dump_comes_back(copies, target, full, single, database, tmp_path, ful
 
 
 @pytest.mark.parametrize("columns", [1, 40, 300])
-def test_wide_and_narrow_tables(copies, target, source, columns):
+def test_wide_and_narrow_tables_are_restored(copies, target, source, columns):
     names = ", ".join(f"c{number}" for number in range(columns))
     source.execute(f"CREATE TABLE t ({names})")
     places = ", ".join("?" * columns)
@@ -86,7 +86,7 @@ def test_wide_and_narrow_tables(copies, target, source, columns):
     assert copies.restore(target, source, check=True).rows == 30
 
 
-def test_tokens_of_transactions_do_not_collide(copies, target, source):
+def test_restore_merges_transaction_tokens_of_source_and_target(copies, target, source):
     with closing(dqlite_dbapi.connect(target)) as connection:
         dqlite_dbapi.run_transaction(connection, lambda db: db.execute("SELECT 1"))
         ddl = connection.execute(
@@ -101,7 +101,7 @@ def test_tokens_of_transactions_do_not_collide(copies, target, source):
     assert tokens == (2,)
 
 
-def test_what_the_members_lack_replaces_nothing(copies, target, source):
+def test_missing_collation_fails_before_the_target_is_overwritten(copies, target, source):
     source.create_collation("unicase", lambda a, b: (a > b) - (a < b))
     source.executescript("CREATE TABLE t (a); CREATE INDEX i ON t (a COLLATE unicase)")
     copies.load(target, "CREATE TABLE t (a); INSERT INTO t VALUES (1);")
@@ -118,7 +118,7 @@ def test_rows_that_break_foreign_keys_are_reported(copies, target, source):
     assert copies.restore(target, source).violations == 1
 
 
-def test_an_empty_source(copies, target, source):
+def test_empty_source_restores_no_tables(copies, target, source):
     assert copies.restore(target, source).tables == {}
 
 
@@ -133,7 +133,7 @@ def test_an_empty_source(copies, target, source):
     ],
     ids=["a dropped table with AUTOINCREMENT", "a vocabulary", "a trigger on a broken view"],
 )
-def test_odd_schemas(target, source, script):
+def test_unusual_schemas_are_restored(target, source, script):
     source.executescript(script)
     query = "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%' ORDER BY name"
     for _ in range(2):
@@ -157,12 +157,12 @@ def test_converters_of_the_source_change_nothing(target):
 # -- what is refused
 
 
-def test_a_batch_without_rows(target, source):
+def test_batch_size_zero_is_refused(target, source):
     with pytest.raises(InterfaceError):
         dqlite_dbapi.snapshot.restore(target, source, batch=0)
 
 
-def test_a_target_that_is_not_empty(copies, target, source, full, full_path):
+def test_non_empty_target_needs_overwrite(copies, target, source, full, full_path):
     source.execute("CREATE TABLE other AS SELECT 1 AS a")
     source.commit()
     copies.restore(target, full_path)
@@ -178,7 +178,7 @@ def test_a_target_that_is_not_empty(copies, target, source, full, full_path):
 
 
 @pytest.mark.release
-def test_an_index_that_is_large_itself(target, source):
+def test_very_large_index_is_restored(target, source):
     """Members do not take an index of 70 MB in one transaction."""
     source.execute("CREATE TABLE t (a)")
     source.execute("CREATE INDEX i ON t (a)")
@@ -188,7 +188,7 @@ def test_an_index_that_is_large_itself(target, source):
     assert dqlite_dbapi.snapshot.restore(target, source).rows == 700
 
 
-def test_a_source_in_utf16(copies, target, source):
+def test_utf16_source_is_restored_and_passes_the_check(copies, target, source):
     """The rows are compared by their text, not by its bytes."""
     source.execute("PRAGMA encoding = 'UTF-16be'")
     source.execute("CREATE TABLE t (a, b)")
@@ -198,7 +198,7 @@ def test_a_source_in_utf16(copies, target, source):
     assert copies.restore(target, source, check=True).rows == len(values)
 
 
-def test_what_the_members_lack(target, source, caplog):
+def test_missing_function_warns_and_missing_collation_fails(target, source, caplog):
     source.create_function("title_key", 1, str.lower)
     source.create_collation("unicase", lambda a, b: (a > b) - (a < b))
     source.executescript(
@@ -216,7 +216,9 @@ def test_what_the_members_lack(target, source, caplog):
     assert "shelf" in str(caught.value)
 
 
-def test_an_open_transaction(driver_connect, copies_of_driver, target, source):
+def test_restore_is_refused_in_an_open_transaction(
+    driver_connect, copies_of_driver, target, source
+):
     with closing(driver_connect(target)) as connection:
         connection.execute("CREATE TABLE t (a)")
         with pytest.raises(ProgrammingError):
@@ -232,7 +234,7 @@ def copies_of_driver(request, driver_connect):
     return asyncio_functions(request.getfixturevalue("loop_thread"))
 
 
-def test_sources_that_are_none(copies, target, tmp_path):
+def test_missing_or_invalid_source_file_is_refused(copies, target, tmp_path):
     with pytest.raises(InterfaceError):
         copies.restore(target, tmp_path / "missing.db")
     (tmp_path / "junk.db").write_bytes(b"junk" * 2000)
@@ -240,7 +242,7 @@ def test_sources_that_are_none(copies, target, tmp_path):
         copies.restore(target, tmp_path / "junk.db")
 
 
-def test_an_index_without_its_text(copies, target, source):
+def test_contentless_full_text_table_is_refused(copies, target, source):
     source.execute("CREATE VIRTUAL TABLE t USING fts5(a, content='')")
     with pytest.raises(NotSupportedError):
         copies.restore(target, source)
@@ -251,7 +253,7 @@ def test_an_index_without_its_text(copies, target, source):
 # -- interruptions
 
 
-def test_a_load_that_is_cancelled_while_it_reads_the_script(target, tmp_path, monkeypatch):
+def test_cancelled_script_load_leaves_no_temporary_file(target, tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     script = ["CREATE TABLE t (a);", *["INSERT INTO t VALUES (1);"] * 2000]
 
@@ -289,7 +291,7 @@ def _stop_at(limit):
     return progress
 
 
-def test_an_interrupted_load_goes_on(copies, target, big):
+def test_interrupted_restore_resumes(copies, target, big):
     for limit in (300, 2500):
         with pytest.raises(_Stop):
             copies.restore(target, big, batch=200, progress=_stop_at(limit))
@@ -307,7 +309,7 @@ def test_an_interrupted_load_goes_on(copies, target, big):
     assert names == [("t",), ("u",)]
 
 
-def test_an_interrupted_load_of_another_source(copies, target, big):
+def test_interrupted_restore_does_not_resume_from_a_changed_source(copies, target, big):
     with pytest.raises(_Stop):
         copies.restore(target, big, batch=200, progress=_stop_at(300))
     big.execute("UPDATE t SET v = 'changed' WHERE id = 7")
@@ -318,7 +320,7 @@ def test_an_interrupted_load_of_another_source(copies, target, big):
     assert (loaded.rows, loaded.resumed) == (4000, False)
 
 
-def test_overwrite_begins_again(copies, target, big):
+def test_overwrite_restarts_an_interrupted_restore(copies, target, big):
     with pytest.raises(_Stop):
         copies.restore(target, big, batch=200, progress=_stop_at(300))
     with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
@@ -328,7 +330,7 @@ def test_overwrite_begins_again(copies, target, big):
         assert found.fetchone() == (0,)
 
 
-def test_another_source_at_the_same_time(copies, target, big):
+def test_restore_fails_when_a_restore_of_another_source_overtakes_it(copies, target, big):
     """The other load begins after this one, and writes its first rows before it."""
 
     def load_other(sql):
@@ -347,7 +349,7 @@ def test_another_source_at_the_same_time(copies, target, big):
         assert dqlite_dbapi.snapshot.restore(target, other, check=True).resumed
 
 
-def test_somebody_else_writes_meanwhile(copies, target, big):
+def test_restore_fails_if_rows_are_deleted_meanwhile(copies, target, big):
     def meddle(done, total):
         if done == total:
             with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
@@ -358,7 +360,7 @@ def test_somebody_else_writes_meanwhile(copies, target, big):
     assert copies.restore(target, big, overwrite=True).rows == 4000
 
 
-def test_changed_values_are_found_on_request(copies, target, big):
+def test_check_detects_values_changed_during_the_restore(copies, target, big):
     def meddle(done, total):
         if done == total:
             with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
@@ -368,7 +370,7 @@ def test_changed_values_are_found_on_request(copies, target, big):
         copies.restore(target, big, progress=meddle, check=True)
 
 
-def test_another_load_into_the_same_database(copies, target, big):
+def test_restore_fails_if_another_load_moves_its_progress_record(copies, target, big):
     def meddle(done, total):
         if done >= 1000:
             with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
@@ -378,7 +380,7 @@ def test_another_load_into_the_same_database(copies, target, big):
         copies.restore(target, big, batch=500, progress=meddle)
 
 
-def test_the_leader_is_killed_and_moved_while_loading(copies, victims, database, big):
+def test_restore_survives_handovers_and_a_failover(copies, victims, database, big):
     target = parse(victims.addresses, database)
     pending, batches = [], count(1)
 
@@ -405,7 +407,7 @@ def test_the_leader_is_killed_and_moved_while_loading(copies, victims, database,
         assert found == (2000, 2000)
 
 
-def test_a_cancelled_load_goes_on(target, big):
+def test_cancelled_restore_resumes(target, big):
     async def main():
         task = asyncio.ensure_future(
             dqlite_dbapi.aio.snapshot.restore(
@@ -446,7 +448,7 @@ def test_the_event_loop_runs_on_while_values_are_compared(target, source, reques
     assert max(rounds) < sum(rounds) / 10
 
 
-def test_a_load_is_interrupted_as_a_restore_is(copies, target, big):
+def test_interrupted_script_load_resumes(copies, target, big):
     lines = list(big.iterdump())
     with pytest.raises(_Stop):
         copies.load(target, lines, batch=100, progress=_stop_at(500))

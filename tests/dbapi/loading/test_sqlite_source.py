@@ -16,7 +16,7 @@ from dqlite_dbapi.loading.script_source import read_script
 from tests.support.allocations import allocates_less_than
 
 
-def test_iterdump_comes_back(copies, target, full):
+def test_iterdump_output_is_loaded(copies, target, full):
     full.execute("DELETE FROM plain WHERE a = 0 OR c = 9e999")  # sqlite3 itself cannot dump those
     lines = list(full.iterdump())
     loaded = copies.load(target, lines, check=True)
@@ -29,7 +29,7 @@ def test_iterdump_comes_back(copies, target, full):
         assert connection.execute("SELECT id FROM boxes WHERE x1 > 2").fetchall() == [(5,)]
 
 
-def test_a_dump_of_an_older_python(copies, target):
+def test_virtual_table_dump_of_an_older_python_is_loaded(copies, target):
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)")
         database.execute("INSERT INTO boxes VALUES (5, 1.25, 2.5)")
@@ -51,7 +51,7 @@ def test_a_dump_of_an_older_python(copies, target):
 
 
 @pytest.mark.parametrize("form", ["text", "lines", "lines without ends", "file"])
-def test_forms_of_a_script(copies, target, tmp_path, form):
+def test_script_is_accepted_as_text_lines_or_file(copies, target, tmp_path, form):
     script = (
         "-- a comment;\nBEGIN;\nCREATE TABLE t (a);\nINSERT INTO t VALUES ('one;\ntwo');"
         "INSERT INTO t VALUES (2);\nCREATE TRIGGER r AFTER DELETE ON t BEGIN\n"
@@ -69,7 +69,7 @@ def test_forms_of_a_script(copies, target, tmp_path, form):
 @pytest.mark.parametrize(
     "script", ["CREATE TABLE t (", "SELECT nothing", "ATTACH 'x.db' AS x", "VACUUM INTO 'x.db'"]
 )
-def test_scripts_that_do_not_run(copies, target, script):
+def test_failing_script_loads_nothing(copies, target, script):
     with pytest.raises(DataError):
         copies.load(target, f"CREATE TABLE a (b); {script};")
     with closing(dqlite_dbapi.connect(target)) as connection:
@@ -77,7 +77,7 @@ def test_scripts_that_do_not_run(copies, target, script):
 
 
 @pytest.mark.release
-def test_a_value_of_many_lines_that_end_like_statements(target):
+def test_multiline_value_with_semicolons_loads_in_linear_time(target):
     """Four times the lines take four times as long, not sixteen times."""
     seconds = []
     for count in (10_000, 40_000):
@@ -91,7 +91,7 @@ def test_a_value_of_many_lines_that_end_like_statements(target):
     assert seconds[1] < 8 * seconds[0] + 0.2
 
 
-def test_the_name_of_a_file(target, tmp_path):
+def test_load_accepts_only_the_path_of_an_existing_script(target, tmp_path):
     script, file = tmp_path / "dump.sql", tmp_path / "copy.db"
     script.write_text("CREATE TABLE t (a);\nINSERT INTO t VALUES (1);\n")
     assert dqlite_dbapi.snapshot.load(target, str(script)).rows == 1
@@ -103,7 +103,7 @@ def test_the_name_of_a_file(target, tmp_path):
         dqlite_dbapi.snapshot.load(target, "copies/dump.sql", overwrite=True)
 
 
-def test_settings_of_the_whole_process_are_left_out(target):
+def test_process_wide_pragmas_in_a_script_are_skipped(target):
     script = "PRAGMA hard_heap_limit = 200000; CREATE TABLE t (a); INSERT INTO t VALUES (1)"
     assert dqlite_dbapi.snapshot.load(target, script).rows == 1
     with closing(sqlite3.connect(":memory:")) as other:
@@ -116,7 +116,7 @@ BEGUN = "BEGIN; CREATE TABLE t (a); INSERT INTO t VALUES (2);"
 @pytest.mark.parametrize(
     "script", ["", "PRAGMA foreign_keys = OFF;", BEGUN, f"{BEGUN} ROLLBACK; -- due to errors\n"]
 )
-def test_a_script_that_is_not_whole_replaces_nothing(copies, target, script):
+def test_incomplete_script_does_not_overwrite_the_target(copies, target, script):
     copies.load(target, "CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     with pytest.raises(DataError):
         copies.load(target, script, overwrite=True)
@@ -125,7 +125,7 @@ def test_a_script_that_is_not_whole_replaces_nothing(copies, target, script):
 
 
 @pytest.mark.parametrize("damage", ["empty", "cut", "zeros inside"])
-def test_a_damaged_file_replaces_nothing(copies, target, tmp_path, damage):
+def test_damaged_file_does_not_overwrite_the_target(copies, target, tmp_path, damage):
     copies.load(target, "CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     path = tmp_path / "source.db"
     with closing(sqlite3.connect(path)) as database:
@@ -146,7 +146,7 @@ def test_a_damaged_file_replaces_nothing(copies, target, tmp_path, damage):
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
-def test_line_ends_as_newer_dumps_write_them(target):
+def test_unistr_escapes_of_newer_dumps_are_decoded(target):
     script = (
         r"CREATE TABLE t (a); INSERT INTO t VALUES (unistr('tea\000amilk \u00e9 \\ \U0001f600'));"
     )
@@ -156,12 +156,12 @@ def test_line_ends_as_newer_dumps_write_them(target):
 
 
 @pytest.mark.parametrize("statement", ["VACUUM", "vacuum main", "ANALYZE", "REINDEX"])
-def test_statements_of_maintenance(target, statement):
+def test_script_may_contain_vacuum_analyze_and_reindex(target, statement):
     script = f"CREATE TABLE t (a); INSERT INTO t VALUES (1); {statement};"
     assert dqlite_dbapi.snapshot.load(target, script).rows == 1
 
 
-def test_what_recover_writes(target):
+def test_output_of_sqlite3_recover_is_loaded(target):
     script = (
         ".dbconfig defensive off\nBEGIN;\nPRAGMA writable_schema = on;\n"
         "PRAGMA foreign_keys = off;\n"
@@ -177,7 +177,7 @@ def test_what_recover_writes(target):
         assert connection.execute("INSERT INTO t (a) VALUES (1)").lastrowid == 8
 
 
-def test_settings_of_sqlite3_s_shell(target):
+def test_shell_settings_in_a_script_are_skipped_and_read_is_refused(target):
     """Many scripts begin with some; values may have lines that look the same."""
     value = "a\n.bail on\n# b\n"
     script = (
@@ -206,7 +206,7 @@ SCRIPT = "-- Städte\nCREATE TABLE city (name);\nINSERT INTO city VALUES ('Köln
         ("utf-8-sig", "utf-8"),
     ],
 )
-def test_encodings_of_a_script(copies, target, tmp_path, saved, named):
+def test_script_encoding_is_detected_or_can_be_given(copies, target, tmp_path, saved, named):
     path = tmp_path / "script.sql"
     path.write_bytes(SCRIPT.encode(saved))
     copies.load(target, path, encoding=named)
@@ -214,7 +214,7 @@ def test_encodings_of_a_script(copies, target, tmp_path, saved, named):
         assert connection.execute("SELECT name FROM city").fetchall() == [("Köln\r\nam Rhein",)]
 
 
-def test_a_script_with_the_line_ends_of_old_macs(target, tmp_path):
+def test_script_with_cr_line_ends_is_loaded(target, tmp_path):
     path = tmp_path / "script.sql"
     path.write_bytes(b"-- words\rCREATE TABLE t (a);\rINSERT INTO t VALUES (1);\r")
     assert dqlite_dbapi.snapshot.load(target, path).rows == 1
@@ -256,7 +256,7 @@ def test_a_script_with_the_line_ends_of_old_macs(target, tmp_path):
         "a mistake",
     ],
 )
-def test_a_message_names_the_cause(target, tmp_path, data, named):
+def test_error_for_an_unreadable_script_names_the_cause(target, tmp_path, data, named):
     path = tmp_path / "script.txt"
     path.write_bytes(data)
     with pytest.raises(DataError) as caught:
@@ -279,7 +279,7 @@ def test_one_statement_with_all_rows_takes_little_memory(tmp_path):
         (bytes(range(256)) * 16, "encrypted"),
     ],
 )
-def test_a_file_that_is_not_a_database(target, tmp_path, data, named):
+def test_restore_of_a_non_database_file_hints_at_its_format(target, tmp_path, data, named):
     path = tmp_path / "copy.db"
     path.write_bytes(data)
     with pytest.raises(DataError) as caught:
@@ -288,7 +288,7 @@ def test_a_file_that_is_not_a_database(target, tmp_path, data, named):
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_a_file_as_a_crash_leaves_it(target, tmp_path, mode):
+def test_crashed_source_is_restored_without_changing_its_files(target, tmp_path, mode):
     """With a journal or a write-ahead log that only SQLite itself can apply, by writing."""
     path, crashed = tmp_path / "app.db", tmp_path / "crashed"
     crashed.mkdir()

@@ -83,7 +83,7 @@ def test_a_full_text_index_finds_its_text_in_a_table_with_an_umlaut(copies, targ
         assert db.execute("SELECT Öl FROM search('kooP')").fetchall() == [("Boskoop",)]
 
 
-def test_a_content_table_that_is_named_like_a_shadow_table_is_not_skipped(copies, target, source):
+def test_content_table_named_like_a_shadow_table_fails_the_restore(copies, target, source):
     source.executescript(
         "CREATE TABLE page_content (body, author); INSERT INTO page_content VALUES ('hi', 'Ann');"
         "CREATE VIRTUAL TABLE page USING fts5(body, content='page_content');"

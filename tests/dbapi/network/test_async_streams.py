@@ -32,7 +32,7 @@ def on_a_pair(scenario):
     asyncio.run(run())
 
 
-def test_what_nobody_asks_for_makes_the_peer_wait_and_is_not_lost():
+def test_unread_data_applies_backpressure_and_is_not_lost():
     async def scenario(wire, peer):
         part, sent = bytes(range(256)) * 256, 0
         for _ in range(1000):  # turns of the loop
@@ -49,7 +49,7 @@ def test_what_nobody_asks_for_makes_the_peer_wait_and_is_not_lost():
 
 
 @pytest.mark.parametrize("early", [False, True])
-def test_a_whole_result_may_come_as_rows(early):
+def test_awaited_complete_result_is_decoded_on_receipt(early):
     """As bytes where it came before it was asked for, as a part of one does in any case."""
 
     async def scenario(wire, peer):
@@ -83,7 +83,7 @@ def test_a_message_that_the_socket_does_not_take_at_once_is_sent_whole():
 
 
 @pytest.mark.parametrize("size", [100, 20 * MIB])
-def test_a_peer_that_is_gone_fails_whoever_sends_or_waits(size):
+def test_closed_peer_fails_sends_and_receives(size):
     async def scenario(wire, peer):
         waiting = wire.receive()
         peer.close()
@@ -98,7 +98,7 @@ def test_a_peer_that_is_gone_fails_whoever_sends_or_waits(size):
     on_a_pair(scenario)
 
 
-def test_bytes_for_somebody_who_gave_up_leave_their_memory_alone():
+def test_cancelled_receive_does_not_write_into_its_buffer():
     async def scenario(wire, peer):
         memory = bytearray(100)
         waiting = asyncio.ensure_future(taken(wire.receive(memoryview(memory))))
@@ -117,7 +117,7 @@ async def taken(answer):
     return await answer
 
 
-def test_a_connection_outlives_its_loop(single, database):
+def test_connection_can_be_terminated_after_its_loop_has_closed(single, database):
     """Nothing is left open, and nothing is raised."""
 
     async def opened():

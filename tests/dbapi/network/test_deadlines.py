@@ -48,7 +48,7 @@ def greet(peer):
 
 
 @pytest.mark.parametrize("driver", ["sync", "aio"])
-def test_an_answer_that_came_while_the_program_was_stopped(driver, transport):
+def test_answer_received_while_suspended_does_not_time_out(driver, transport):
     programs = SimpleQueue()
 
     def answer(peer):
@@ -70,7 +70,7 @@ def test_an_answer_that_came_while_the_program_was_stopped(driver, transport):
             assert program.communicate()[0] == "[(7,)]\n"
 
 
-def test_a_repeated_read_gets_the_time_that_is_left(driver_connect, database):
+def test_retried_read_gets_only_the_remaining_timeout(driver_connect, database):
     numbers = count()
 
     def answer(peer):

@@ -91,7 +91,7 @@ def test_an_address_that_does_not_respond_is_tried_last_from_then_on(server, rea
     assert server.order() == [*single.addresses, full]
 
 
-def test_the_attempts_that_lose_are_closed(server, full, listener):
+def test_losing_connection_attempts_are_closed(server, full, listener):
     server.answer = [full, "127.0.0.1:1", listener]
     before = sockets()
     assert dialled(server) == listener
@@ -114,21 +114,21 @@ def test_a_slow_address_goes_on_while_the_next_one_is_tried(server):
             assert connected.getpeername() == slow.getsockname()
 
 
-def test_the_families_take_turns(server, listener):
+def test_ipv6_and_ipv4_addresses_alternate(server, listener):
     server.answer = ["[::1]:1", "[::1]:2", "127.0.0.1:1", listener]
     dns_cache.resolve(server.address)
     assert server.order() == ["::1:1", "127.0.0.1:1", "::1:2", listener]
 
 
 @pytest.mark.release
-def test_a_name_for_all_members_of_which_the_first_hangs(server, reach, single, listener):
+def test_connect_succeeds_if_the_first_address_of_a_name_hangs(server, reach, single, listener):
     server.answer = [listener, *single.addresses]
     reach(connect_timeout=30)
 
 
 # With `hosts: files dns myhostname`, glibc reports a name server that is down as an unknown name.
 @pytest.mark.parametrize("error", [DOWN, UNKNOWN], ids=["down", "unknown"])
-def test_the_last_known_addresses_serve_while_the_name_server_fails(server, listener, error):
+def test_cached_addresses_are_used_while_dns_fails(server, listener, error):
     server.answer = [listener]
     assert dialled(server) == listener
     server.answer = error
@@ -136,7 +136,7 @@ def test_the_last_known_addresses_serve_while_the_name_server_fails(server, list
     assert dns_cache.resolve(server.address)
 
 
-def test_connections_share_one_question_to_a_name_server_that_hangs(server, reach, single):
+def test_connections_share_one_hanging_dns_lookup(server, reach, single):
     server.answer = single.addresses
     reach()
     server.is_up.clear()
@@ -155,7 +155,7 @@ def test_a_host_that_has_moved_is_followed(server, full, listener):
     assert server.order() == [listener]
 
 
-def test_the_error_says_that_the_address_is_an_old_one(server):
+def test_error_at_a_cached_address_mentions_the_dns_failure(server):
     server.answer = ["127.0.0.1:1"]
     dns_cache.resolve(server.address)
     server.answer = UNKNOWN
@@ -181,35 +181,33 @@ def test_another_cluster_at_the_old_address_of_a_name_is_not_used(server, reach,
         reach()
 
 
-def test_a_name_that_was_never_found_has_no_addresses(server):
+def test_unknown_host_name_raises_connection_lost(server):
     with pytest.raises(ConnectionLost, match="not known"):
         dns_cache.resolve(server.address)
     with pytest.raises(ConnectionLost, match="not known"):
         dialled(server)
 
 
-def test_a_name_that_hangs_does_not_hide_the_other_members(
-    driver_connect, server, single, database
-):
+def test_hanging_dns_lookup_does_not_block_other_members(driver_connect, server, single, database):
     server.is_up.clear()
     with closing(driver_connect([server.address, *single.addresses], database)) as connection:
         assert connection.server.address == single.addresses[0]
 
 
-def test_the_time_limit_holds_for_the_name_server(server, reach):
+def test_connect_timeout_covers_the_dns_lookup(server, reach):
     server.is_up.clear()
     with pytest.raises(NoLeader, match="the host name was not resolved within"):
         reach(connect_timeout=0.2)
 
 
-def test_a_health_check_says_that_it_is_the_name_server(server):
+def test_health_check_reports_a_dns_timeout(server):
     server.is_up.clear()
     probe = health.probe(server.address, time.monotonic() + 0.1, time.monotonic, print)
     with closing(SyncIO(parse(server.address))) as runner:
         assert "not resolved within 0.0" in runner.run(probe).error
 
 
-def test_without_threads_the_name_is_looked_up_all_the_same(server, listener, monkeypatch):
+def test_dns_lookup_works_when_no_thread_can_start(server, listener, monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
@@ -231,7 +229,7 @@ sys.stdin.read()
 
 @pytest.mark.root
 @pytest.mark.parametrize("owner", [65534, 1000])
-def test_only_its_owner_may_listen_at_a_private_address(owner):
+def test_private_socket_with_a_listener_of_another_user_is_refused(owner):
     address = f"@dqlite-{owner}-00000000-{uuid.uuid4().hex[:12]}"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", LISTENER, address], **pipes) as listener:

@@ -60,7 +60,7 @@ def test_a_child_uses_a_socket_of_its_own(connection, table):
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (4,)
 
 
-def test_another_thread_was_in_a_call(connection, table):
+def test_child_can_use_a_connection_that_another_thread_was_using(connection, table):
     slow = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
     with ThreadPoolExecutor() as pool:
         call = pool.submit(connection.execute, slow)
@@ -85,7 +85,7 @@ def test_a_child_that_ends_leaves_half_read_results_alone(connection):
     assert len(cursor.fetchall()) == 20_000
 
 
-def test_the_flow_that_forks_goes_on_in_the_parent_only():
+def test_child_forked_during_a_request_cannot_use_the_socket():
     def forking():
         yield Open(server.address, 5.0)
         pid = os.fork()
@@ -110,7 +110,7 @@ def test_a_program_that_is_started_inherits_no_socket(connection):
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_asyncio(single, database):
+def test_async_connection_reconnects_in_the_child_without_the_transaction(single, database):
     async def count(connection):
         return await (await connection.execute("SELECT count(*) FROM t")).fetchone()
 
@@ -174,5 +174,5 @@ loop.close()
 
 
 @pytest.mark.parametrize("module", ["dqlite_dbapi", "dqlite_dbapi.aio"])
-def test_a_fork_that_python_does_not_report(single, database, module):
+def test_fork_from_c_code_is_detected(single, database, module):
     run_program(FORKING_IN_C.replace("DRIVER", module), single, database)

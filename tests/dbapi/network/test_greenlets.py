@@ -41,7 +41,7 @@ def run(library, moment, cluster, fail, **options):
         ("gevent without threads", "first"),
     ],
 )
-def test_greenlets_take_turns(victims, database, library, moment):
+def test_driver_cooperates_with_greenlets_across_a_failover(victims, database, library, moment):
     def kill_leader():
         victims.kill(victims.addresses.index(victims.wait_leader(20)))
 
@@ -58,7 +58,9 @@ def secured(certificates):
 @pytest.mark.parametrize(
     ("moment", "own_context"), [("first", False), ("connected", False), ("forked", True)]
 )
-def test_with_tls(secured, certificates, database, library, moment, own_context):
+def test_driver_cooperates_with_greenlets_over_tls(
+    secured, certificates, database, library, moment, own_context
+):
     def restart():
         secured.kill(0)
         secured.restart(0)

@@ -29,7 +29,7 @@ from dqlite_dbapi.options import parse
         ({"keepalive": 0}, None),
     ],
 )
-def test_idle_time_interval_and_number_of_probes(options, expected):
+def test_options_set_keepalive_idle_time_interval_and_probes(options, expected):
     given = parse("m:1", **options)
     with socket.socket() as fresh:
         tune(fresh, client_limit(given), client_idle(given))

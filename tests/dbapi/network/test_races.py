@@ -15,7 +15,7 @@ from dqlite_dbapi.protocol.effects import Race, Sleep
 
 
 @pytest.mark.parametrize("kind", [SyncIO, AsyncIO])
-def test_a_cancel_just_before_a_race_ends_it(kind):
+def test_cancel_just_before_parallel_attempts_start_interrupts_them(kind):
     def rival():
         yield Sleep(0)
 

@@ -12,19 +12,19 @@ from dqlite_dbapi.network.sockets import AutoResetEvent
 
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-6, 0.001])
-def test_a_wait_ends_whenever_its_time_is_over(seconds):
+def test_event_wait_with_a_tiny_timeout_returns(seconds):
     """`SimpleQueue` fails this within a thousand rounds, on CPython before 3.13."""
     assert not any(AutoResetEvent().wait(seconds) for _ in range(2000 if seconds < 0.001 else 20))
 
 
-def test_it_wakes_a_thread():
+def test_auto_reset_event_wakes_a_waiting_thread():
     event = AutoResetEvent()
     threading.Timer(0.05, event.set).start()
     assert event.wait(10.0)
     assert not event.wait(0.0)
 
 
-def test_set_twice_it_wakes_once():
+def test_auto_reset_event_set_twice_wakes_once():
     event = AutoResetEvent()
     event.set()
     event.set()
@@ -32,7 +32,7 @@ def test_set_twice_it_wakes_once():
     assert not event.wait(0.0)
 
 
-def test_a_limit_for_a_socket_that_was_reset_is_no_error():
+def test_setting_a_timeout_on_a_reset_socket_does_not_raise():
     """macOS refuses it with EINVAL; the next exchange reports the loss."""
     reset = Mock(**{"setsockopt.side_effect": OSError(errno.EINVAL, "Invalid argument")})
     sockets.limit(reset, 1.0)
@@ -41,7 +41,7 @@ def test_a_limit_for_a_socket_that_was_reset_is_no_error():
         sockets.limit(reset, 1.0)
 
 
-def test_a_timeout_that_a_coarse_clock_lets_seem_early_is_the_sockets(monkeypatch):
+def test_slightly_early_timeout_is_not_attributed_to_a_signal(monkeypatch):
     monkeypatch.setattr(sockets, "_CLOCK_SLACK", 100)
     assert not sockets.is_from_signal(TimeoutError(), time.monotonic() + 50)
     assert sockets.is_from_signal(TimeoutError(), time.monotonic() + 1000)

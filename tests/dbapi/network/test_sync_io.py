@@ -81,14 +81,14 @@ def silent(database):
     ("sql", "expected"),
     [("SELECT 1", Interrupted), ("DELETE FROM t", dqlite_dbapi.CommitUnknown)],
 )
-def test_cancel_while_an_answer_is_awaited(sql, expected, silent):
+def test_cancel_interrupts_the_wait_for_an_answer(sql, expected, silent):
     with later(silent.cancel), pytest.raises(expected) as caught:
         silent.execute(sql)
     assert caught.value.is_disconnect
     assert not caught.value.is_retryable
 
 
-def test_cancel_while_a_request_is_sent(silent, database):
+def test_cancel_interrupts_the_sending_of_a_request(silent, database):
     stop = threading.Event()
 
     def answer(peer):
@@ -103,7 +103,7 @@ def test_cancel_while_a_request_is_sent(silent, database):
         stop.set()
 
 
-def test_cancel_while_a_large_request_is_built(connection):
+def test_cancel_interrupts_the_encoding_of_a_large_request(connection):
     """A SELECT with large values leaves the fast path after they are encoded."""
 
     class Slow:
@@ -119,7 +119,7 @@ def test_cancel_while_a_large_request_is_built(connection):
     assert connection.execute("SELECT 1").fetchall() == [(1,)]
 
 
-def test_cancel_while_another_writer_is_waited_for(connection, table):
+def test_cancel_interrupts_the_wait_for_the_write_lock(connection, table):
     connection.execute("INSERT INTO t (value) VALUES ('held')")
     address, database = connection.server.address, connection.options.database
     other = dqlite_dbapi.connect(address, database, busy_timeout=60.0, timeout=60.0)
@@ -156,7 +156,7 @@ def racing(*flows):
 @pytest.mark.parametrize("wrap", [lambda flow: flow(), racing], ids=["alone", "in a race"])
 @pytest.mark.parametrize("what", ["dialling", "sleeping", "waiting for an answer"])
 @pytest.mark.parametrize("how", ["cancel", "close"])
-def test_every_wait_can_be_ended(wrap, what, how, runner, full):
+def test_cancel_and_close_interrupt_every_kind_of_wait(wrap, what, how, runner, full):
     with FakeServer(lambda peer: peer.recv(65536) and peer.recv(1)) as server:
         flows = {
             "dialling": lambda: opening(full),
@@ -167,7 +167,7 @@ def test_every_wait_can_be_ended(wrap, what, how, runner, full):
             runner.run(wrap(flows[what]))
 
 
-def test_a_probe_of_a_member_that_hangs_ends_with_the_answer(runner, full):
+def test_hanging_background_probe_does_not_delay_the_answer(runner, full):
     looking = threading.Event()
 
     def look():
@@ -183,7 +183,7 @@ def test_a_probe_of_a_member_that_hangs_ends_with_the_answer(runner, full):
         assert runner.run(ask(server.address)) == b"!"
 
 
-def test_a_flow_that_was_cancelled_cannot_go_on(runner):
+def test_every_wait_after_a_cancel_is_interrupted_too(runner):
     def stubborn():
         for _ in range(3):
             with pytest.raises(Interrupted):
@@ -244,7 +244,7 @@ def test_no_descriptor_is_left_open(silent, full, runner):
 
 
 @pytest.mark.parametrize("address", ["a..b:1", f"{'x' * 70}.example:1", "nobody.invalid:1"])
-def test_a_host_that_is_no_name(address, runner):
+def test_invalid_host_name_raises_connection_lost(address, runner):
     with pytest.raises(ConnectionLost):
         runner.run(opening(address))
 
@@ -252,12 +252,12 @@ def test_a_host_that_is_no_name(address, runner):
 # -- socket options
 
 
-def test_zero_leaves_them_to_the_system(connect):
+def test_connection_works_with_keepalive_options_set_to_zero(connect):
     connection = connect(keepalive=0, tcp_user_timeout=0)
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_no_leader_in_a_race_names_every_reason(database, full):
+def test_no_leader_error_comes_in_time_and_names_the_silent_address(database, full):
     start = time.monotonic()
     with pytest.raises(NoLeader) as caught:
         dqlite_dbapi.connect([full, "127.0.0.1:1"], database, connect_timeout=1.0)
@@ -265,7 +265,7 @@ def test_no_leader_in_a_race_names_every_reason(database, full):
     assert full in str(caught.value)
 
 
-def test_cancel_while_short_chunks_of_a_result_come(database):
+def test_cancel_interrupts_a_result_that_arrives_in_short_chunks(database):
     """The C part gathers them, and must not take the end of the stream for a lost connection."""
     part = struct.pack("<Q", 1) + text("a") + b"\1".ljust(8, b"\0") + bytes(8) + b"\xee" * 8
 
@@ -314,7 +314,7 @@ class Wrapper:
         return getattr(self.wrapped, name)
 
 
-def test_a_socket_that_only_wraps_the_standard_one(single, database, monkeypatch):
+def test_driver_works_with_a_wrapped_socket_class(single, database, monkeypatch):
     monkeypatch.setattr(socket, "socket", Wrapper)
     connection = dqlite_dbapi.connect(single.addresses, database, autocommit=True)
     assert connection.execute("SELECT 1").fetchall() == [(1,)]
@@ -322,7 +322,7 @@ def test_a_socket_that_only_wraps_the_standard_one(single, database, monkeypatch
     assert connection.closed
 
 
-def test_a_socket_that_receives_in_its_own_way_is_asked(single, database, monkeypatch):
+def test_overridden_receive_of_a_socket_subclass_is_used(single, database, monkeypatch):
     monkeypatch.setattr(socket, "socket", Counted)
     connection = dqlite_dbapi.connect(single.addresses, database, autocommit=True)
     before = Counted.received

@@ -85,7 +85,7 @@ def accept(peer, context):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_records_may_be_cut_anywhere_and_buffers_have_any_size(seed, run, trusted):
+def test_tls_data_arrives_intact_for_any_split_and_buffer_size(seed, run, trusted):
     cuts, rooms = random.Random(seed), random.Random(-seed - 1)
     plain, sizes = (
         cuts.randbytes(5 * TLS_CHUNK + seed),
@@ -210,7 +210,7 @@ def echo(peer):
 
 
 @pytest.mark.parametrize("method", ["wrap_bio", "wrap_socket"])
-def test_a_subclass_of_the_context_has_its_effect(method, trusted):
+def test_overrides_of_an_ssl_context_subclass_are_used(method, trusted):
     def wrap(self, *args, **options):
         options["server_hostname"] = "127.0.0.1"
         return getattr(ssl.SSLContext, method)(self, *args, **options)

@@ -49,7 +49,7 @@ def test_a_closed_pool_does_not_warn_of_the_connection_that_it_was_opening(
     assert "could not open" not in caplog.text
 
 
-def test_one_thread_and_only_while_there_is_something_to_do(single, database):
+def test_pool_runs_one_worker_thread_and_only_when_needed(single, database):
     before = set(threading.enumerate())
     pool = ConnectionPool(single.addresses, database, min_size=0, max_size=3, max_idle=0.1)
     assert set(threading.enumerate()) <= before
@@ -62,7 +62,7 @@ def test_one_thread_and_only_while_there_is_something_to_do(single, database):
     assert set(threading.enumerate()) <= before
 
 
-def test_a_pool_that_is_dropped_open_says_so(single, database):
+def test_unclosed_pool_emits_a_resource_warning(single, database):
     before = set(threading.enumerate())
     pools = [ConnectionPool(single.addresses, database, min_size=1)]
     pools[0].wait(10)
@@ -71,7 +71,7 @@ def test_a_pool_that_is_dropped_open_says_so(single, database):
     wait_until(lambda: set(threading.enumerate()) <= before)
 
 
-def test_ctrl_c_in_the_block_returns_the_lease(single, database):
+def test_ctrl_c_in_the_block_rolls_back_and_returns_the_connection(single, database):
     with ConnectionPool(single.addresses, database, min_size=1) as pool:
         with pytest.raises(KeyboardInterrupt), pool.connection() as connection:  # noqa: PT012
             connection.execute("CREATE TABLE t (a)")
@@ -80,7 +80,7 @@ def test_ctrl_c_in_the_block_returns_the_lease(single, database):
             assert connection.execute("SELECT * FROM sqlite_master").fetchall() == []
 
 
-def test_ctrl_c_while_waiting_keeps_no_lease(single, database):
+def test_ctrl_c_while_waiting_leaks_no_connection(single, database):
     def interrupt():
         wait_until(lambda: pool.get_stats()["requests_waiting"])
         time.sleep(0.05)  # from its place in the queue to the wait itself
@@ -118,7 +118,7 @@ with ConnectionPool(sys.argv[1], sys.argv[2], min_size=2) as pool:
 """
 
 
-def test_a_signal_handler_uses_the_pool_at_any_moment(single, database):
+def test_signal_handler_can_use_the_pool_at_any_time(single, database):
     run_program(HANDLING, single, database)
 
 
@@ -192,7 +192,7 @@ def test_a_forked_child_has_a_pool_of_its_own(single, database, program):
 # --- tasks ----------------------------------------------------------------------------------------
 
 
-def test_cancelled_tasks_keep_no_lease(single, database):
+def test_cancelled_tasks_leak_no_connection(single, database):
     async def main():
         async with AsyncConnectionPool(single.addresses, database, min_size=1) as pool:
             await pool.wait(10)
@@ -217,7 +217,7 @@ def test_cancelled_tasks_keep_no_lease(single, database):
     asyncio.run(main())
 
 
-def test_cancelling_at_any_moment_loses_no_connection(single, database):
+def test_cancelling_at_any_time_leaks_no_connection(single, database):
     async def use(pool):
         async with pool.connection() as connection:
             await connection.execute("INSERT INTO t VALUES (1)")
@@ -266,11 +266,11 @@ asyncio.run(main())
 """
 
 
-def test_a_program_that_ends_while_connections_are_opened(single, database):
+def test_program_exits_cleanly_while_connections_are_being_opened(single, database):
     run_program(ENDING, single, database)
 
 
-def test_one_pool_in_one_event_loop_after_the_other(single, database):
+def test_pool_can_be_reused_in_a_later_event_loop(single, database):
     pool = AsyncConnectionPool(single.addresses, database, min_size=1)
 
     async def use():

@@ -54,7 +54,7 @@ def check_out(ledger, now=0.0):
         {"reconnect_timeout": -1},
     ],
 )
-def test_senseless_limits_are_refused(limits):
+def test_invalid_limits_are_refused(limits):
     with pytest.raises(InterfaceError):
         Limits(**limits)
 
@@ -63,7 +63,7 @@ def test_senseless_limits_are_refused(limits):
     ("given", "expected"),
     [({}, (4, 4)), ({"min_size": 2}, (2, 2)), ({"min_size": 0, "max_size": 9}, (0, 9))],
 )
-def test_a_pool_grows_only_if_it_is_told_to(given, expected):
+def test_max_size_defaults_to_min_size(given, expected):
     limits = Limits.of(**given)
     assert (limits.min_size, limits.max_size) == expected
 
@@ -77,7 +77,7 @@ def test_the_connection_used_last_is_checked_out_first():
     assert check_out(ledger) is first
 
 
-def test_who_waits_longest_is_served_first():
+def test_longest_waiter_is_served_first():
     ledger = make(1, 1)
     fill(ledger)
     lent = check_out(ledger)
@@ -89,7 +89,7 @@ def test_who_waits_longest_is_served_first():
     assert served == ["a", "b", "c"]
 
 
-def test_nobody_overtakes_those_who_wait():
+def test_new_request_does_not_overtake_a_waiter():
     ledger = make(1, 1)
     fill(ledger)
     lent = check_out(ledger)
@@ -99,7 +99,7 @@ def test_nobody_overtakes_those_who_wait():
     assert ledger.finish_wait(waiter, 1) is lent
 
 
-def test_too_many_waiters_are_sent_away():
+def test_requests_beyond_max_waiting_are_refused():
     ledger = make(0, 1, max_waiting=1)
     ledger.queue(0, lambda: None)
     with pytest.raises(PoolTimeout):
@@ -116,7 +116,7 @@ def test_a_connection_that_comes_while_a_wait_is_given_up_is_not_lost():
     assert ledger.check_out(1) is lent
 
 
-def test_a_forgotten_lease_frees_its_place():
+def test_garbage_collected_checkout_frees_its_slot():
     noticed = []
     ledger = PoolState(Limits(1, 1), lambda: 0.0, lambda: noticed.append(True))
     ledger.closed = False
@@ -129,7 +129,7 @@ def test_a_forgotten_lease_frees_its_place():
 
 
 @pytest.mark.parametrize("keep", [True, False])
-def test_only_what_was_checked_out_is_checked_in(keep):
+def test_double_or_foreign_check_in_is_refused(keep):
     ledger = make(1)
     fill(ledger)
     lent = check_out(ledger)
@@ -139,7 +139,7 @@ def test_only_what_was_checked_out_is_checked_in(keep):
             ledger.check_in(stranger, 0, keep=True)
 
 
-def test_lifetimes_differ():
+def test_connection_lifetimes_have_jitter():
     draws = iter([0.0, 1.0])
     ledger = PoolState(Limits(2, 2, max_lifetime=100), lambda: next(draws), lambda: None)
     ledger.closed = False
@@ -166,7 +166,7 @@ def test_idle_connections_are_closed_down_to_the_minimum():
     assert ledger.maintain(99, MANY) == ([lent[1]], 0)
 
 
-def test_a_check_does_not_make_connections_young():
+def test_health_check_does_not_reset_the_idle_time():
     ledger = make(0, 2, max_idle=10)
     lent = [check_out(ledger), check_out(ledger)]
     for now, each in enumerate(lent):
@@ -179,7 +179,7 @@ def test_a_check_does_not_make_connections_young():
 
 
 @pytest.mark.parametrize("least", [0, 2])
-def test_openings_that_fail_are_tried_ever_more_rarely(least):
+def test_failed_connection_attempts_back_off(least):
     ledger = make(least, 2, reconnect_timeout=20)
     if not least:
         ledger.queue(0, lambda: None)
@@ -198,7 +198,7 @@ def test_openings_that_fail_are_tried_ever_more_rarely(least):
     assert (pause is None) is bool(least)  # without a request it is given up
 
 
-def test_a_new_request_ends_the_giving_up():
+def test_new_request_restarts_connecting_after_the_reconnect_timeout():
     ledger = make(1, 1, reconnect_timeout=0)
     assert ledger.maintain(0, 1) == ([], 1)
     ledger.failed(OSError(), 0, 0.0, is_final=False)
@@ -209,7 +209,7 @@ def test_a_new_request_ends_the_giving_up():
     assert ledger.pause(5) is not None
 
 
-def test_a_time_out_tells_why_nothing_could_be_opened():
+def test_pool_timeout_has_the_connect_error_as_its_cause():
     ledger = make(0, 1)
     waiter = ledger.queue(0, lambda: None)
     ledger.maintain(0, 1)
@@ -232,7 +232,7 @@ def test_a_permanent_error_is_reported_at_once():
         ledger.finish_wait(waiter, 0)
 
 
-def test_closing_sends_everybody_away():
+def test_closing_fails_waiters_and_new_requests():
     ledger = make(1, 1)
     fill(ledger)
     lent = check_out(ledger)
@@ -246,7 +246,7 @@ def test_closing_sends_everybody_away():
     assert (ledger.size, ledger.pause(0)) == (0, None)
 
 
-def test_a_pool_that_was_made_smaller_keeps_no_more_than_that():
+def test_shrunk_pool_discards_surplus_connections_on_return():
     ledger = make(2, 2)
     fill(ledger)
     lent = [check_out(ledger), check_out(ledger)]
@@ -254,7 +254,7 @@ def test_a_pool_that_was_made_smaller_keeps_no_more_than_that():
     assert [ledger.check_in(each, 0, keep=True) for each in lent] == [False, True]
 
 
-def test_a_connection_that_nobody_needs_any_more_is_not_added():
+def test_connection_opened_while_the_pool_shrinks_is_discarded():
     ledger = make(1, 2)
     ledger.queue(0, lambda: None)
     ledger.queue(0, lambda: None)
@@ -264,7 +264,7 @@ def test_a_connection_that_nobody_needs_any_more_is_not_added():
     assert [ledger.opened(each, 0, 0.0) for each in (first, second)] == [False, True]
 
 
-def test_who_comes_during_a_check_gets_what_was_checked():
+def test_request_during_a_health_check_gets_the_checked_connection():
     ledger = make(1, 1)
     fill(ledger)
     borrowed = ledger.check_out_idle()

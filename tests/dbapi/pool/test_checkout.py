@@ -18,7 +18,7 @@ from tests.support.pools import count_rows
 from tests.support.waiting import wait_until
 
 
-def test_a_block_commits(pool):
+def test_connection_block_commits_on_exit(pool):
     with pool.connection() as connection:
         connection.execute("INSERT INTO t VALUES (1)")
     assert count_rows(pool) == 1
@@ -47,7 +47,7 @@ def test_a_commit_that_fails_returns_the_connection(pool):
 
 
 @pytest.mark.parametrize("sql", ["INSERT INTO t VALUES (1)", "BEGIN", "SAVEPOINT s"])
-def test_what_was_not_committed_is_rolled_back(pool, sql):
+def test_returning_a_connection_rolls_back_its_transaction(pool, sql):
     connection = pool.getconn()
     connection.execute(sql)
     pool.putconn(connection)
@@ -83,7 +83,7 @@ def test_a_half_read_result_does_not_reach_the_next_user(pool):
         assert again.execute("SELECT 5").fetchall() == [(5,)]
 
 
-def test_it_grows_on_demand_up_to_its_size(pool):
+def test_pool_grows_on_demand_up_to_max_size(pool):
     lent = [pool.getconn(), pool.getconn()]
     assert lent[0] != lent[1]
     with pytest.raises(PoolTimeout) as caught:
@@ -96,7 +96,7 @@ def test_it_grows_on_demand_up_to_its_size(pool):
     assert (stats["pool_size"], stats["pool_available"], stats["requests_errors"]) == (2, 2, 1)
 
 
-def test_it_has_its_least_size_without_a_request(pool_of):
+def test_pool_opens_min_size_connections_without_a_request(pool_of):
     pool = pool_of(min_size=3)
     pool.wait(10)
     assert pool.get_stats()["pool_available"] == 3
@@ -104,7 +104,7 @@ def test_it_has_its_least_size_without_a_request(pool_of):
 
 
 @pytest.mark.parametrize("timeout", [0, 0.05])
-def test_the_pools_own_timeout(pool_of, timeout):
+def test_checkout_defaults_to_the_timeout_of_the_pool(pool_of, timeout):
     pool = pool_of(min_size=1, timeout=timeout)
     pool.wait(10)
     with pool.connection(), pytest.raises(PoolTimeout):
@@ -126,7 +126,7 @@ def test_waiters_are_served_in_their_order(pool_of):
     assert served == [0, 1, 2, 3, 4]
 
 
-def test_only_so_many_may_wait(pool_of):
+def test_requests_beyond_max_waiting_are_refused(pool_of):
     pool = pool_of(min_size=1, max_waiting=1)
     with ThreadPoolExecutor(1) as executor, pool.connection():
         waiting = executor.submit(pool.getconn, 60)
@@ -152,7 +152,7 @@ def test_many_users_share_few_connections(pool_of):
 
 
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
-def test_a_forgotten_lease_is_noticed(pool_of):
+def test_garbage_collected_connection_frees_its_slot(pool_of):
     pool = pool_of(min_size=1)
     connection = pool.getconn()
     cursor = connection.execute("SELECT 1")
@@ -217,7 +217,7 @@ def test_a_pool_as_generator_checks_out_and_in(single, database):
         ("autocommit", True),
     ],
 )
-def test_settings_of_a_user_are_undone(pool, name, value):
+def test_connection_attributes_are_reset_on_return(pool, name, value):
     connection = pool.getconn()
     before = getattr(connection, name)
     setattr(connection, name, value)
@@ -227,7 +227,7 @@ def test_settings_of_a_user_are_undone(pool, name, value):
         assert getattr(again, name) == before
 
 
-def test_the_busy_timeout_is_undone(pool):
+def test_busy_timeout_is_reset_on_return(pool):
     with pool.connection() as connection:
         connection.execute("PRAGMA busy_timeout = 17").fetchall()
     with pool.connection() as again:
@@ -259,7 +259,7 @@ def test_the_count_of_changes_is_reset(pool):
         *("adapter", "converter", "close"),
     ],
 )
-def test_what_cannot_be_undone_costs_the_connection(pool, change):
+def test_connection_with_state_that_cannot_be_reset_is_discarded(pool, change):
     connection = pool.getconn()
     change(connection)
     if not connection.closed:

@@ -59,7 +59,7 @@ def test_reset_decides_whether_a_connection_is_kept(pool_of, hook, sql, is_kept,
     assert ("SQLITE_ERROR" in caplog.text) is (sql == "X")
 
 
-def test_check_replaces_what_does_not_answer(pool_of, capabilities):
+def test_check_on_checkout_replaces_a_dead_connection(pool_of, capabilities):
     kind = ConnectionPool if capabilities == "sync" else AsyncConnectionPool
     pool = pool_of(min_size=1, check=kind.check_connection)
     connection = pool.getconn()
@@ -81,7 +81,7 @@ def test_the_timeout_of_a_request_holds_for_its_checks(pool_of, capabilities):
     assert pool.get_stats()["connections_lost"] == 1
 
 
-def test_the_limit_of_a_check_ends_with_it(pool_of, capabilities):
+def test_timeout_of_a_check_does_not_stay_on_the_connection(pool_of, capabilities):
     kind = ConnectionPool if capabilities == "sync" else AsyncConnectionPool
     pool = pool_of(min_size=1, check=kind.check_connection)
     with pool.connection(timeout=10) as connection:
@@ -97,7 +97,7 @@ def test_a_check_takes_no_lock(pool_of):
         assert (connection.in_transaction, other.in_transaction) == (False, False)
 
 
-def test_a_check_of_all_idle_connections(pool_of):
+def test_pool_check_replaces_only_dead_idle_connections(pool_of):
     pool = pool_of(min_size=2)
     lent = [pool.getconn(), pool.getconn()]
     for connection in lent:
@@ -133,7 +133,7 @@ def test_idle_connections_are_closed(pool_of):
     wait_until(lambda: [connection.closed for connection in lent] == [True, True, False])
 
 
-def test_resize(pool_of):
+def test_resize_shrinks_and_grows_the_pool(pool_of):
     pool = pool_of(min_size=2)
     pool.wait(10)
     pool.resize(0, 1)
@@ -176,7 +176,7 @@ def test_a_closed_pool_refuses_checkouts(pool):
     wait_until(lambda: connection.closed)
 
 
-def test_closing_ends_the_waiting(pool_of):
+def test_closing_fails_waiters_with_pool_closed(pool_of):
     pool = pool_of(min_size=1)
     with ThreadPoolExecutor(1) as executor, pool.connection():
         waiting = executor.submit(pool.getconn, 60)
@@ -186,7 +186,7 @@ def test_closing_ends_the_waiting(pool_of):
             waiting.result(10)
 
 
-def test_a_pool_that_opens_later_and_twice(pool_of):
+def test_pool_can_be_opened_late_and_reopened(pool_of):
     pool = pool_of(min_size=1, open=False)
     assert pool.closed
     with pytest.raises(PoolClosed):
@@ -198,7 +198,7 @@ def test_a_pool_that_opens_later_and_twice(pool_of):
         pool.close()
 
 
-def test_a_pool_without_a_cluster(new_pool):
+def test_pool_times_out_without_a_reachable_cluster(new_pool):
     pool = new_pool("127.0.0.1:1", min_size=1, open=False, connect_timeout=0.1)
     with pytest.raises(PoolTimeout) as caught:
         pool.open(wait=True, timeout=2)
@@ -209,7 +209,7 @@ def test_a_pool_without_a_cluster(new_pool):
         pool.getconn(timeout=0.05)
 
 
-def test_a_pool_that_is_opened_again_after_long_failures(new_pool, proxy):
+def test_reopened_pool_connects_again_after_the_reconnect_timeout(new_pool, proxy):
     proxy.is_cut = True
     pool = new_pool([proxy.address], min_size=1, reconnect_timeout=0, connect_timeout=2)
     pool.open()
@@ -220,7 +220,7 @@ def test_a_pool_that_is_opened_again_after_long_failures(new_pool, proxy):
     assert pool.get_stats()["pool_available"] == 1
 
 
-def test_times_without_end(pool_of):
+def test_infinite_timeouts_and_lifetimes_are_accepted(pool_of):
     pool = pool_of(min_size=1, max_size=2, timeout=inf, max_idle=inf, max_lifetime=inf)
     pool.wait(inf)
     time.sleep(0.05)  # the pool has nothing to do now, and waits for ever
@@ -244,13 +244,13 @@ def test_stats_have_the_names_of_psycopg_pool(pool):
     assert (stats["requests_num"], stats["connections_num"], stats["pool_size"]) == (0, 0, 1)
 
 
-def test_names(pool_of):
+def test_pool_has_a_unique_name_unless_one_is_given(pool_of):
     first, second = pool_of(min_size=0, max_size=1), pool_of(min_size=0, max_size=1)
     assert first.name != second.name
     assert pool_of(min_size=0, max_size=1, name="mine").name == "mine"
 
 
-def test_nothing_is_left_open(pool_of):
+def test_closed_pool_leaves_no_socket_open(pool_of):
     before = sockets()
     for _ in range(3):
         pool = pool_of(min_size=2, max_size=3)

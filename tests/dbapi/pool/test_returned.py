@@ -29,7 +29,7 @@ LATE = {
 
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize("late", LATE)
-def test_it_begins_nothing(pool_of, late, autocommit):
+def test_returned_connection_cannot_write_or_lock(pool_of, late, autocommit):
     pool = pool_of(min_size=1, autocommit=autocommit)
     with pool.connection() as db:
         cursor = db.execute("CREATE TABLE t (a)")
@@ -44,7 +44,7 @@ def test_it_begins_nothing(pool_of, late, autocommit):
 
 @pytest.mark.parametrize("begin", ["deferred", "immediate"])
 @pytest.mark.parametrize("consistency", ["leader", "linearizable", "session"])
-def test_it_reads_without_a_transaction(pool_of, begin, consistency):
+def test_returned_connection_reads_without_a_transaction(pool_of, begin, consistency):
     with pool_of(min_size=1, begin=begin).connection() as db:
         db.executescript(f"CREATE TABLE t (a); {INSERT}")
     assert db.execute("SELECT a FROM t", consistency=consistency).fetchall() == [(1,)]
@@ -53,7 +53,7 @@ def test_it_reads_without_a_transaction(pool_of, begin, consistency):
         db.execute(INSERT)
 
 
-def test_the_pools_own_functions_may_write(pool_of, hook):
+def test_check_and_reset_callbacks_may_write(pool_of, hook):
     write = hook("PRAGMA user_version = 1")
     pool = pool_of(min_size=1, check=write, reset=write)
     with pool.connection() as db:
@@ -66,7 +66,7 @@ def test_the_pools_own_functions_may_write(pool_of, hook):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_long_result_says_why_it_has_ended(pool, fails):
+def test_fetching_a_long_result_after_return_raises_a_clear_error(pool, fails):
     with suppress(ZeroDivisionError), pool.connection() as db:
         cursor = db.execute(LONG)
         if fails:
@@ -76,7 +76,7 @@ def test_a_long_result_says_why_it_has_ended(pool, fails):
     assert not caught.value.is_disconnect
 
 
-def test_a_short_result_keeps_its_rows(pool):
+def test_short_result_can_be_fetched_after_return(pool):
     with pool.connection() as db:
         cursor = db.execute(f"{LONG} LIMIT 100")
     assert len(cursor.fetchall()) == 100

@@ -84,7 +84,7 @@ def test_reconnect_failed_is_called_once_for_an_outage(new_pool, proxy, capabili
     pool.putconn(pool.getconn())
 
 
-def test_close_returns_a_connection(pool_of):
+def test_close_returns_option_makes_close_return_the_connection(pool_of):
     pool = pool_of(min_size=1, close_returns=True)
     with pool.connection() as first:
         first.execute("CREATE TABLE t (a)")
@@ -99,7 +99,7 @@ def test_close_returns_a_connection(pool_of):
     assert third.closed
 
 
-def test_too_many_requests(pool_of):
+def test_full_wait_queue_raises_too_many_requests(pool_of):
     pool = pool_of(min_size=1, max_waiting=1)
     lent = pool.getconn()
     waiter = threading.Thread(target=lambda: pool.putconn(pool.getconn()))

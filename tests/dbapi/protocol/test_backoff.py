@@ -8,7 +8,7 @@ from dqlite_dbapi import Busy, ConnectionLost, NoLeader, NotLeader, Timeout
 from dqlite_dbapi.protocol.backoff import Losses
 
 
-def test_the_numbers_of_an_application_that_seeds_random_stay_its_own(driver_open):
+def test_jitter_leaves_the_global_random_state_unchanged(driver_open):
     """Pauses are spread by chance: here those of a search in which nobody answers."""
     before = random.getstate()
     with pytest.raises(NoLeader):
@@ -27,6 +27,6 @@ def test_the_numbers_of_an_application_that_seeds_random_stay_its_own(driver_ope
     ],
     ids=["one", "two", "a time-out", "others", "members that say why"],
 )
-def test_work_that_costs_two_connections_is_given_up(errors, may_go_on):
+def test_retries_stop_after_two_lost_connections(errors, may_go_on):
     losses = Losses()
     assert [losses.allow(error) for error in errors][-1] is may_go_on

@@ -45,7 +45,7 @@ def test_a_majority_of_the_voters_decides_for_each_database(voters, copies, diff
         ("abcde", {"a": "x", "b": "x", "c": "y"}, ["ab", "c"]),
     ],
 )
-def test_nobody_is_blamed_without_two_voters_that_are_a_majority(voters, copies, groups):
+def test_differing_copies_stay_undecided_without_a_majority_of_voters(voters, copies, groups):
     found = judged(voters, **copies)
     assert (found.differing, found.undecided) == ({}, {"db0": tuple(map(tuple, groups))})
     assert "nothing is replaced" in found.describe_undecided()
@@ -56,6 +56,6 @@ def test_equal_copies_are_not_verified_while_a_member_is_missing():
     assert (found.has_differences, found.is_verified) == (False, False)
 
 
-def test_a_sentence_names_only_some_databases():
+def test_long_list_of_databases_is_shortened_in_messages():
     assert name_databases("a") == "database 'a'"
     assert name_databases("abcdefg") == "databases 'a', 'b', 'c', 'd', 'e' and 2 more"

@@ -16,6 +16,6 @@ from dqlite_dbapi.sql.identifiers import tables_in
         ("SELECT x FROM v", "v w a"),
     ],
 )
-def test_tables_are_told_from_columns(sql, tables):
+def test_table_names_are_extracted_without_column_names(sql, tables):
     views = {"v": "CREATE VIEW v (x, y) AS SELECT x, y FROM w", "w": "SELECT x FROM a, v"}
     assert tables_in(sql, views) == set(tables.split())

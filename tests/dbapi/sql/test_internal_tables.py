@@ -10,18 +10,18 @@ from dqlite_dbapi.sql.internal_tables import OWN_TABLES, PROGRESS_TABLES
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_members_know_the_tables_of_loads():
+def test_member_authorizer_lists_the_load_progress_tables():
     text = (ROOT / "native/member/statements/authorizer.c").read_text(encoding="utf-8")
     (listed,) = re.findall(r"drivers_tables\[\] = \{(.*?)\}", text, re.DOTALL)
     assert set(re.findall(r'"(\w+)"', listed)) == PROGRESS_TABLES
 
 
-def test_the_page_on_migrations_names_all_of_them():
+def test_migrations_page_lists_all_internal_tables():
     text = (ROOT / "docs/reference/migrations.md").read_text(encoding="utf-8")
     assert set(re.findall(r"`(\w+)`", text)) >= OWN_TABLES
 
 
-def test_no_other_module_spells_their_names():
+def test_internal_table_names_are_defined_in_only_one_module():
     """Docstrings and comments may: they write a name between backticks."""
     spelled = re.compile(rf"(?<![`\w])({'|'.join(OWN_TABLES)})\b")
     folders = ("dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node")

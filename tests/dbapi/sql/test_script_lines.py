@@ -26,12 +26,12 @@ PARTS = [
 
 @settings(max_examples=500)
 @given(st.lists(st.sampled_from(PARTS), max_size=30))
-def test_lines_give_the_statements_of_the_whole(parts):
+def test_scanning_by_line_gives_the_same_statements_as_the_whole_script(parts):
     script = " ".join(parts)
     assert list(scan(script.splitlines(True), COMMENT)) == list(numbered(script))
 
 
-def test_each_line_is_read_a_few_times(monkeypatch):
+def test_scanning_cost_is_linear_in_the_script_size(monkeypatch):
     sizes, complete = [], sqlite3.complete_statement
     monkeypatch.setattr(
         sqlite3, "complete_statement", lambda text: sizes.append(len(text)) or complete(text)
@@ -71,7 +71,7 @@ def test_a_long_insert_is_split(tmp_path, head, last, is_split):
 
 
 @pytest.mark.slow
-def test_a_row_may_refer_to_a_later_one_of_its_statement(tmp_path):
+def test_long_insert_with_forward_foreign_keys_is_loaded(tmp_path):
     rows = ",".join(f"({number}, 9999)" for number in range(10_000))
     # Without the type, SQLite does not use the index to look for the children of each row.
     table = "CREATE TABLE t (id INTEGER PRIMARY KEY, boss INTEGER REFERENCES t)"
@@ -81,7 +81,7 @@ def test_a_row_may_refer_to_a_later_one_of_its_statement(tmp_path):
     assert loaded == whole
 
 
-def test_another_text_is_refused_by_its_first_lines(tmp_path):
+def test_non_sql_file_is_refused_without_being_read_to_its_end(tmp_path):
     file = tmp_path / "log.txt"
     file.write_bytes(b"May 1 the disk is full\n" * 50_000 + b"\xff")  # the end is never read
     with pytest.raises(DataError, match="in line 1: May 1"):
@@ -89,7 +89,7 @@ def test_another_text_is_refused_by_its_first_lines(tmp_path):
 
 
 @pytest.mark.parametrize("blank", "\xa0\u200b\u3000", ids=ascii)
-def test_a_blank_that_becomes_part_of_a_name_is_reported(tmp_path, own_log, blank):
+def test_unicode_space_in_an_unquoted_name_warns(tmp_path, own_log, blank):
     read_script(f"CREATE TABLE s (\"{blank}a\" DEFAULT '{blank}'); -- {blank}", tmp_path / "s.db")
     assert own_log.messages == []
     read_script(f"\nCREATE TABLE t (\n{blank}id INTEGER,\n{blank}name\n);", tmp_path / "t.db")

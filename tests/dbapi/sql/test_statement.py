@@ -49,18 +49,18 @@ from dqlite_dbapi.sql import Kind, bind, classify, split
         ("ATTACH 'a' AS b", Kind.ATTACH, False),
     ],
 )
-def test_kinds(sql, kind, returns_rows):
+def test_statements_are_classified_by_kind_and_whether_they_return_rows(sql, kind, returns_rows):
     statement = classify(sql)
     assert (statement.kind, statement.returns_rows) == (kind, returns_rows)
 
 
 @pytest.mark.parametrize("tail", ["", ";", " ; ", "; -- comment", ";\n/* c */\n", ";;"])
-def test_what_follows_the_statement_is_not_sent(tail):
+def test_trailing_semicolons_and_comments_are_not_sent(tail):
     assert classify("SELECT 1" + tail).encoded == classify("SELECT 1").encoded
 
 
 @pytest.mark.parametrize("sql", ["", "  ", ";", "-- only a comment"])
-def test_no_statement(sql):
+def test_empty_sql_is_refused(sql):
     with pytest.raises(ProgrammingError):
         classify(sql)
 
@@ -75,7 +75,7 @@ def test_no_statement(sql):
         "SELECT 1 AS trigger; BEGIN",
     ],
 )
-def test_several_statements(sql):
+def test_multiple_statements_are_refused(sql):
     with pytest.raises(ProgrammingError):
         classify(sql)
 
@@ -115,7 +115,7 @@ def test_the_number_of_values_is_checked(count):
         bind(classify("SELECT ?, ?"), (1,) * count)
 
 
-def test_values_by_name():
+def test_named_parameters_are_bound_from_a_mapping():
     statement = classify("SELECT :a, :b, :a")
     assert bind(statement, {"b": 2, "a": 1, "unused": 3}) == [1, 2]
     with pytest.raises(ProgrammingError):
@@ -276,7 +276,7 @@ def _state(connection):
     return [*connection.iterdump(), *versions]
 
 
-def test_the_corpus_is_judged_as_sqlite_does():
+def test_classification_of_sample_statements_agrees_with_sqlite():
     wrong = []
     for sql in CORPUS:
         rows, changes = judge(sql)
@@ -294,7 +294,7 @@ GAPS = st.sampled_from(
 
 
 @given(st.sampled_from(CORPUS), st.data())
-def test_blanks_comments_and_case_change_nothing(sql, data):
+def test_classification_ignores_blanks_comments_and_case(sql, data):
     spread = "".join(
         data.draw(GAPS) if char == " " and not _quoted(sql, place) else char
         for place, char in enumerate(sql)

@@ -35,7 +35,7 @@ def know_no_lists(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_lists_change_nothing(monkeypatch, seed):
+def test_fast_path_for_value_lists_gives_the_same_results(monkeypatch, seed):
     chance = random.Random(seed)
     texts = ["".join(chance.choices(PIECES, k=chance.randint(1, 30))) for _ in range(4000)]
     texts = [f"{chance.choice(PIECES[-6:])} {text}" for text in texts]
@@ -49,7 +49,7 @@ def test_lists_change_nothing(monkeypatch, seed):
 @pytest.mark.parametrize(
     ("value", "slots"), [("?", 20_000), ("12", 0), ("'a''?'", 0), ("(?, 'a', 5)", 20_000)]
 )
-def test_a_list_takes_the_time_of_few_tokens(monkeypatch, value, slots):
+def test_fast_path_halves_the_time_for_long_value_lists(monkeypatch, value, slots):
     text = f"SELECT 1 IN ({', '.join([value] * 20_000)}) RETURNING"
 
     def measure():

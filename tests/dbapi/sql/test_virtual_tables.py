@@ -11,7 +11,7 @@ def kinds(using, *names, declared=()):
     return TableKinds.of([("Ä", f"CREATE VIRTUAL TABLE Ä USING {using}"), *tables], lambda: listed)
 
 
-def test_a_module_of_sqlite_has_only_its_own_shadow_tables():
+def test_built_in_module_owns_only_its_known_shadow_tables():
     found = kinds("FTS5(a)", "Ä_DATA", "Ä_content", "Ä_notes", "ä_data")
     assert (found.shadows, found.possible_shadows) == ({"Ä_data", "Ä_content"}, set())
     assert list(found.virtual) == ["Ä"]
@@ -31,6 +31,6 @@ def test_an_unknown_module_may_own_each_table_that_begins_with_its_name():
     assert (found.shadows, found.possible_shadows) == ({"Ä_index"}, {"Ä_more"})
 
 
-def test_only_ascii_letters_of_a_name_lose_their_case():
+def test_case_folding_of_names_is_ascii_only():
     table = VirtualTable.of("s", "CREATE VIRTUAL TABLE s USING fts5(ÖL, content='ÄPFEL')")
     assert (table.columns, table.options) == (('"Öl"',), {"content": "Äpfel"})

@@ -17,7 +17,7 @@ from tests.support.syncs import syncs
 
 
 @pytest.mark.parametrize("write", [write_file, write_yaml])
-def test_a_file_and_its_name(tmp_path, monkeypatch, write):
+def test_write_syncs_the_file_and_its_folder(tmp_path, monkeypatch, write):
     path = tmp_path / "file"
     with syncs(monkeypatch) as synced:
         write(path, b"content")
@@ -26,21 +26,21 @@ def test_a_file_and_its_name(tmp_path, monkeypatch, write):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-def test_a_failure_leaves_nothing_behind(tmp_path, is_shared):
+def test_failed_write_leaves_no_temporary_file(tmp_path, is_shared):
     (tmp_path / "file").mkdir()
     with pytest.raises(IsADirectoryError):
         write_file(tmp_path / "file", b"content", is_shared=is_shared)
     assert os.listdir(tmp_path) == ["file"]
 
 
-def test_each_new_folder(tmp_path, monkeypatch):
+def test_each_new_folder_is_synced_in_its_parent(tmp_path, monkeypatch):
     with syncs(monkeypatch) as synced:
         for _ in range(2):
             make_folder(tmp_path / "a" / "b")
     assert synced.names == [{"b"}, {"a"}]
 
 
-def test_a_tree_with_a_link_and_a_pipe(tmp_path, monkeypatch):
+def test_sync_tree_handles_symlinks_and_pipes(tmp_path, monkeypatch):
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "file").touch()
     (tmp_path / "link").symlink_to(tmp_path)
@@ -54,7 +54,7 @@ def test_a_tree_with_a_link_and_a_pipe(tmp_path, monkeypatch):
     ("name", "code", "is_raised"),
     [(".", errno.EINVAL, False), (".", errno.EIO, True), ("file", errno.EINVAL, True)],
 )
-def test_only_a_folder_that_cannot_be_synced_is_no_error(
+def test_fsync_error_is_ignored_only_if_folders_do_not_support_it(
     tmp_path, monkeypatch, name, code, is_raised
 ):
     def refuse(_descriptor):
@@ -66,7 +66,7 @@ def test_only_a_folder_that_cannot_be_synced_is_no_error(
         sync(tmp_path / name)
 
 
-def test_a_dump_and_its_name(single, database, tmp_path, monkeypatch):
+def test_dump_syncs_the_file_and_its_folder(single, database, tmp_path, monkeypatch):
     with closing(connect(single.addresses, database, autocommit=True)) as connection:
         connection.execute("CREATE TABLE t (a)")
     with syncs(monkeypatch) as synced:
@@ -75,7 +75,7 @@ def test_a_dump_and_its_name(single, database, tmp_path, monkeypatch):
     assert "dump.db" in synced.names[-1]
 
 
-def test_a_flag_comes_after_earlier_changes(tmp_path, monkeypatch):
+def test_folder_is_synced_before_and_after_a_flag_file_changes(tmp_path, monkeypatch):
     with syncs(monkeypatch) as synced:
         set_flag(tmp_path / "flag")
         clear_flag(tmp_path / "flag")

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 
 @given(st.text(st.characters(exclude_categories=())))
-def test_a_terminal_gets_no_controls_and_all_else(text):
+def test_printable_escapes_controls_and_keeps_other_characters(text):
     shown = printable(text)
     assert not {"Cc", "Cs", "Zl", "Zp"} & set(map(unicodedata.category, shown))
     assert not {"RLO", "LRO", "RLI", "PDF"} & set(map(unicodedata.bidirectional, shown))
@@ -34,7 +34,7 @@ def test_a_terminal_gets_no_controls_and_all_else(text):
     ]
 
 
-def test_a_shell_passes_each_word_on():
+def test_quoted_words_round_trip_through_bash():
     words = [*odd_texts(300), os.fsdecode(b"caf\xe9")]
     line = shell_words("printf", "%s\\0", *words)
     assert printable(line) == line
@@ -42,13 +42,13 @@ def test_a_shell_passes_each_word_on():
     assert done.stdout.split(b"\0")[:-1] == list(map(os.fsencode, words))
 
 
-def test_a_path_in_a_hint_is_one_word_and_no_option():
+def test_path_in_a_hint_is_quoted_and_cannot_look_like_an_option():
     assert shell_words(Path("-a"), "-a") == "./-a -a"
     command = damage_hint("My Shop/member").split("`")[1]
     assert shlex.split(command)[-1] == "My Shop/member"
 
 
-def test_a_slow_statement_is_one_line(cluster, database, caplog):
+def test_slow_statement_is_logged_on_one_line(cluster, database, caplog):
     texts = [text.replace("`", "") for text in odd_texts(20)]
     with closing(dqlite_dbapi.connect(cluster.addresses, database, slow_query=0)) as connection:
         caplog.set_level(logging.WARNING, "dqlite_dbapi.statements")
@@ -60,7 +60,7 @@ def test_a_slow_statement_is_one_line(cluster, database, caplog):
     ]
 
 
-def test_all_loggers_write_one_line():
+def test_all_modules_use_the_escaping_logger():
     plain = re.compile(r"""logging\.getLogger\(["']""")
     folders = ("dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*.py")]

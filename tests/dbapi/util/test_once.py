@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dqlite_dbapi.util.forks import once
 
 
-def test_threads_wait_for_the_first_call():
+def test_concurrent_callers_share_the_result_of_the_first_call():
     @once
     def load():
         time.sleep(0.02)

@@ -76,18 +76,18 @@ def test_a_message_goes_out_and_bytes_come_back(function):
     assert asked == [b"question"]
 
 
-def test_the_end_of_the_stream_is_no_bytes(function):
+def test_end_of_stream_returns_empty_bytes(function):
     with pair() as (ours, peer):
         peer.shutdown(socket.SHUT_WR)
         assert function(ours.fileno(), b"question") == b""
 
 
-def test_a_silent_peer_costs_the_timeout(function):
+def test_silent_peer_times_out(function):
     with pair(timeout=0.05) as (ours, _), pytest.raises(BlockingIOError):
         function(ours.fileno(), b"question")
 
 
-def test_a_long_silence_can_be_ended():
+def test_callback_can_abort_a_long_wait():
     def look(turn):
         raise Woken
 
@@ -99,7 +99,7 @@ def test_a_long_silence_can_be_ended():
     assert 1 <= time.monotonic() - start < 20
 
 
-def test_a_closed_peer_is_an_error_and_no_signal(function):
+def test_closed_peer_raises_broken_pipe(function):
     with pair() as (ours, peer):
         peer.close()
         with pytest.raises(BrokenPipeError):
@@ -112,7 +112,7 @@ def test_arguments_are_checked(function, arguments):
         function(*arguments)
 
 
-def test_a_descriptor_that_is_none_is_an_error(function):
+def test_closed_descriptor_raises_os_error(function):
     with socket.socket() as closed:
         descriptor = closed.fileno()
     with pytest.raises(OSError, match=os.strerror(9)):
@@ -133,7 +133,7 @@ def test_a_message_beyond_the_buffers_is_sent_whole(function):
     assert b"".join(came) == message
 
 
-def test_other_threads_run_meanwhile(function):
+def test_other_threads_run_while_an_answer_is_awaited(function):
     with pair() as (ours, peer), doing(lambda: peer.recv(99) and peer.sendall(b"answer")):
         assert function(ours.fileno(), b"question") == b"answer"
 
@@ -206,7 +206,7 @@ def test_chunks_are_gathered_as_they_come():
         [rows(PART, 1), b"\0" * 16],
     ],
 )
-def test_what_is_no_whole_result_comes_as_bytes_and_soon(parts):
+def test_incomplete_result_is_returned_as_bytes_without_waiting(parts):
     with pair(timeout=60) as (ours, peer), answering(peer, b"".join(parts)):
         start = time.monotonic()
         assert _rows.ask(ours.fileno(), b"?") == b"".join(parts)
@@ -235,7 +235,7 @@ def test_a_long_result_comes_in_chunks(before):
         (b"", None),
     ],
 )
-def test_what_has_come_is_taken_without_waiting(came, taken):
+def test_take_returns_received_data_without_waiting(came, taken):
     with pair(timeout=60) as (ours, peer):
         peer.sendall(came)
         start = time.monotonic()
@@ -247,7 +247,7 @@ def test_what_has_come_is_taken_without_waiting(came, taken):
         _rows.take(ours.fileno())
 
 
-def test_an_answer_that_nobody_has_asked_for():
+def test_unsolicited_answer_is_an_error():
     with pair() as (ours, peer):
         peer.sendall(rows(DONE, 1))
         with pytest.raises(OSError, match=os.strerror(errno.EBADMSG)):
@@ -255,7 +255,7 @@ def test_an_answer_that_nobody_has_asked_for():
 
 
 @pytest.mark.slow
-def test_nothing_leaks():
+def test_exchange_leaks_no_memory():
     def everything():
         with pair() as (ours, peer):
             for answer in (rows(DONE, 1, 2**40), rows(PART, 1), b"x" * 40, rows(DONE, 1)[:-1]):

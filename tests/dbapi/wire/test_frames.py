@@ -45,7 +45,7 @@ def test_empty_and_absurd_bodies_are_refused(words):
         buffer.next_frame()
 
 
-def test_the_limit_is_on_the_body():
+def test_size_limit_applies_to_the_frame_body():
     buffer = FrameBuffer(limit=16)
     buffer.feed(message(1, bytes(16)) + message(1, bytes(24)))
     assert buffer.next_frame() == Frame(1, 0, bytes(16))
@@ -54,7 +54,7 @@ def test_the_limit_is_on_the_body():
 
 
 @pytest.mark.parametrize("first", [8, 9, 1000])
-def test_a_long_message_is_received_in_place_and_ends_where_it_ends(first):
+def test_long_message_is_received_in_place_and_the_next_one_follows(first):
     body = bytes(range(256)) * (40 << 10)
     stream = message(7, body)
     buffer = FrameBuffer()
@@ -126,7 +126,7 @@ def test_a_long_blob_is_received_in_place(sizes, first):
 
 
 @given(st.binary(max_size=200))
-def test_damaged_rows_hold_no_blob(body):
+def test_blob_search_in_random_bytes_stays_in_bounds(body):
     found = find_blob(body, 1)
     assert found is None or 16 < found[0] <= len(body)
 
@@ -136,7 +136,7 @@ A_BLOB = struct.pack("<Q", 1) + b"a".ljust(8, b"\0") + b"\4".ljust(8, b"\0")
 
 
 @pytest.mark.parametrize("body", [bytes(100), A_BLOB + struct.pack("<Q", 1 << 29) + bytes(100)])
-def test_memory_is_made_for_what_came_and_not_for_what_was_announced(body):
+def test_allocation_follows_received_bytes_not_the_announced_size(body):
     buffer = FrameBuffer()
     buffer.feed(ANNOUNCED + body)
     with allocates_less_than(1 << 26):

@@ -18,11 +18,11 @@ from dqlite_dbapi.wire.params import encode_params
 pytestmark = pytest.mark.sanitizer
 
 
-def test_no_values_need_no_bytes():
+def test_empty_parameters_encode_to_no_bytes():
     assert encode_params(()) == b""
 
 
-def test_every_type_in_one_tuple():
+def test_each_type_encodes_to_the_expected_bytes():
     encoded = encode_params((-2, 1.5, "hé", b"\0\xff", None, True))
     assert encoded[:8] == b"\x06\x01\x02\x03\x04\x05\x01\x00"
     assert encoded[8:] == (
@@ -62,7 +62,7 @@ def test_buffers_are_blobs(value):
     assert encode_params((value,)) == encode_params((b"abc",))
 
 
-def test_a_table_is_a_blob_of_its_rows():
+def test_two_dimensional_buffer_is_encoded_as_a_flat_blob():
     table = memoryview(bytes(range(12))).cast("B", (3, 4))
     assert encode_params((table,)) == encode_params((bytes(range(12)),))
 
@@ -115,7 +115,7 @@ class Recording:
 NATIVES = (None, 1, True, 2.5, "x", b"y", bytearray(b"z"), memoryview(b"z"))
 
 
-def test_adapters_see_only_what_is_not_native():
+def test_adapters_see_only_non_native_values():
     adapters, point = Recording(), Point()
     encoded = encode_params((*NATIVES, point, 5), adapters=adapters)
     assert encoded == encode_params((*NATIVES, "adapted", 5))
@@ -130,7 +130,7 @@ def test_adapters_that_cover_native_types_see_each_value_once():
 
 @pytest.mark.parametrize("answer", [Point(), 2**64, "a\0b"])
 @pytest.mark.parametrize("covers_natives", [True, False])
-def test_what_adapters_return_must_have_a_storage_class(answer, covers_natives):
+def test_unencodable_adapter_result_is_refused(answer, covers_natives):
     with pytest.raises((ProgrammingError, DataError)):
         encode_params((Point(),), adapters=Recording(answer, covers_natives))
 
@@ -155,7 +155,7 @@ def test_integers_beyond_64_bits_are_refused(value):
 
 
 @pytest.mark.parametrize("value", ["a\0b", "\ud800", Text("a\0"), Text("\ud800")])
-def test_text_that_cannot_travel_is_refused(value):
+def test_text_with_nul_or_surrogates_is_refused(value):
     with pytest.raises(DataError):
         encode_params((value,))
 
@@ -180,6 +180,6 @@ VALUES = (
 
 
 @given(st.lists(VALUES, max_size=300), st.booleans())
-def test_tuples_are_whole_words(values, wide):
+def test_encoded_length_is_a_multiple_of_eight(values, wide):
     if len(values) <= 255 or wide:
         assert len(encode_params(values, wide=wide)) % 8 == 0

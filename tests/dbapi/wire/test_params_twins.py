@@ -52,7 +52,7 @@ def outcome(encode, *arguments):
 
 @settings(max_examples=150)
 @given(st.lists(VALUES, max_size=80), st.booleans(), st.sampled_from([b"", HEAD, HEAD * 3]))
-def test_both_twins_agree(values, wide, head):
+def test_c_and_python_encoders_agree(values, wide, head):
     tuples = [
         outcome(twin.encode_params, head, given_as(values), wide, encode_value, ADAPTERS)
         for twin in TWINS.values()
@@ -93,7 +93,7 @@ ITEMS = st.lists(
     st.integers(0, 150),
     st.sampled_from([list, tuple]),
 )
-def test_rows_are_taken_while_they_are_plain(items, start, most, room, kind):
+def test_c_and_python_batch_encoders_agree(items, start, most, room, kind):
     outcomes = []
     for twin in TWINS.values():
         out = [b"before"]
@@ -116,19 +116,19 @@ def test_rows_that_are_too_short_or_too_many_are_not_joined(twin):
 
 @pytest.mark.parametrize("twin", TWINS.values(), ids=list(TWINS))
 @pytest.mark.parametrize("answer", [None, (3,), (3, "text"), ("3", b""), 5])
-def test_what_a_slow_encoder_returns_is_checked(twin, answer):
+def test_invalid_result_of_the_fallback_encoder_is_refused(twin, answer):
     with pytest.raises((TypeError, ValueError)):
         twin.encode_row([object()], lambda *_: answer, None)
 
 
 @pytest.mark.parametrize("twin", TWINS.values(), ids=list(TWINS))
-def test_more_values_than_the_count_can_tell_are_an_error(twin):
+def test_more_than_255_values_fail_in_the_narrow_format(twin):
     with pytest.raises((ValueError, IndexError)):
         twin.encode_params(b"", [1] * 256, False, encode_value, None)
 
 
 @pytest.mark.parametrize("arguments", [(), (1,), ([1], encode_value, None, 4)])
-def test_arguments_are_counted(arguments):
+def test_wrong_argument_count_raises_type_error(arguments):
     for function in (_rows.encode_row, _rows.encode_params):
         with pytest.raises(TypeError):
             function(*arguments)
@@ -153,5 +153,5 @@ def everything():
             _rows.decode(damaged, 0, 2, found)
 
 
-def test_nothing_leaks():
+def test_encoding_leaks_no_memory():
     assert growth(everything, first=50, then=150) < 10_000

@@ -81,7 +81,7 @@ GOLDEN = [
 @pytest.mark.parametrize(
     ("kind", "values", "header", "body"), GOLDEN, ids=[row[0].name for row in GOLDEN]
 )
-def test_golden_bytes(kind, values, header, body):
+def test_requests_encode_to_their_golden_bytes(kind, values, header, body):
     assert encode(kind, *values) == bytes.fromhex(header) + body
 
 
@@ -95,11 +95,11 @@ def test_handshake_is_protocol_one():
 
 @pytest.mark.parametrize("kind", [Request.EXEC_SQL, Request.QUERY_SQL])
 @pytest.mark.parametrize("params", [(), (1, "two", None)])
-def test_the_short_way_for_sql_is_the_table_s(kind, params):
+def test_sql_fast_path_matches_the_generic_encoder(kind, params):
     assert encode_sql(kind, encode_text("SELECT ?"), params) == encode(kind, 0, "SELECT ?", params)
 
 
-def test_wide_parameter_counts_set_the_schema():
+def test_schema_one_encodes_a_four_byte_parameter_count():
     message = encode(Request.EXEC_SQL, 0, "x", (1,), schema=1)
     assert message[5] == 1
     assert message[24:32] == b"\x01\0\0\0\x01\0\0\0"

@@ -53,7 +53,7 @@ def decode(kind, body, schema=0):
         (Response.METADATA, u64(3, 9), (3, 9)),
     ],
 )
-def test_golden_bytes(kind, body, expected):
+def test_golden_bytes_decode_to_their_responses(kind, body, expected):
     assert tuple(decode(kind, body)) == expected
 
 
@@ -65,7 +65,7 @@ def test_golden_bytes(kind, body, expected):
         (Response.FAILURE, u64(19) + text(b"eight888"), (0, 0, (19, "eight888"))),
     ],
 )
-def test_progress(kind, body, expected):
+def test_batch_progress_is_decoded_from_results_and_failures(kind, body, expected):
     assert responses.decode_progress(Frame(int(kind), 0, body)) == expected
 
 
@@ -78,18 +78,18 @@ def test_progress(kind, body, expected):
         (Response.FAILURE, u64(19) + b"endless."),
     ],
 )
-def test_progress_that_is_none(kind, body):
+def test_malformed_batch_progress_is_a_protocol_violation(kind, body):
     with pytest.raises(ProtocolViolation):
         responses.decode_progress(Frame(int(kind), 0, body))
 
 
-def test_prepare_of_schema_one_has_a_tail():
+def test_schema_one_prepare_response_includes_the_tail_offset():
     assert decode(Response.STMT, struct.pack("<IIQQ", 0, 1, 2, 9), schema=1).tail == 9
 
 
 @pytest.mark.parametrize("kind", [kind for kind in Response if kind is not Response.ROWS])
 @pytest.mark.parametrize("body", [b"", u64(2**63), b"\xff" * 24])
-def test_damaged_bodies_are_violations_or_values(kind, body):
+def test_damaged_bodies_raise_nothing_but_protocol_violation(kind, body):
     with contextlib.suppress(ProtocolViolation):
         decode(kind, body)
 
@@ -109,7 +109,7 @@ MESSAGES = st.text(st.characters(exclude_characters="\0", exclude_categories=["C
     st.integers(0, 2**31),
     MESSAGES,
 )
-def test_failure_behind_partial_rows(names, words, code, message):
+def test_failure_after_partial_rows_is_decoded(names, words, code, message):
     """The member appends a failure to the rows that it has written already (protocol.md, 4.3)."""
     prefix = b""
     if names:

@@ -86,7 +86,7 @@ def test_round_trip_and_both_decoders_agree(rows, more, prefix):
 
 @settings(max_examples=150)
 @given(tables(), st.data())
-def test_damage_is_an_error_and_never_more(rows, data):
+def test_c_and_python_decoders_agree_on_damaged_rows(rows, data):
     body = bytearray(b"".join(map(encode_row, rows)) + DONE)
     if data.draw(st.booleans()):
         del body[data.draw(st.integers(0, len(body) // 8 - 1)) * 8 :]
@@ -113,7 +113,7 @@ ANSWERS = {"c": _rows.decode_answer, "python": pyrows.decode_answer}
 
 @settings(max_examples=60)
 @given(tables())
-def test_a_whole_answer(rows):
+def test_only_a_complete_answer_is_decoded_in_one_call(rows):
     columns = len(rows[0])
     for decode_answer in ANSWERS.values():
         names, found, more, head = decode_answer(answer(rows, columns))
@@ -128,7 +128,7 @@ def test_a_whole_answer(rows):
 
 @settings(max_examples=150)
 @given(tables(), st.data())
-def test_a_damaged_answer_is_left_to_others(rows, data):
+def test_c_and_python_decoders_agree_on_damaged_answers(rows, data):
     chunk = bytearray(answer(rows, len(rows[0])))
     if data.draw(st.booleans()):
         del chunk[data.draw(st.integers(0, len(chunk) - 1)) :]
@@ -140,7 +140,7 @@ def test_a_damaged_answer_is_left_to_others(rows, data):
 
 @settings(max_examples=100)
 @given(tables(), st.lists(st.integers(0, 3), max_size=6), st.booleans(), st.data())
-def test_chunks_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
+def test_c_and_python_decoders_agree_on_partial_chunk_streams(rows, sizes, is_typed, data):
     columns = len(rows[0])
     parts = [answer(rows[: size + 1] if size else [], columns, PART) for size in sizes]
     stream = bytearray(b"".join(parts) + data.draw(st.sampled_from([b"", answer(rows, columns)])))
@@ -157,7 +157,7 @@ def test_chunks_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
     assert outcomes[0] == outcomes[1]
 
 
-def test_a_chunk_without_rows_is_left():
+def test_decoding_stops_before_a_chunk_without_rows():
     parts = answer([[(1, 1)]], 1, PART), answer([], 1, PART)
     for twin in (_rows, pyrows):
         found = []
@@ -165,7 +165,7 @@ def test_a_chunk_without_rows_is_left():
         assert (end, more, found) == (len(parts[0]), True, [(1,)])
 
 
-def test_rows_are_not_for_the_collector():
+def test_decoded_rows_are_not_tracked_by_the_gc():
     found = []
     _rows.decode(encode_row([(1, 1), (3, "text")]) + DONE, 0, 2, found)
     assert not gc.is_tracked(found[0])
@@ -173,7 +173,7 @@ def test_rows_are_not_for_the_collector():
 
 @pytest.mark.parametrize("wanted", [True, False], ids=["on", "off"])
 @pytest.mark.parametrize("end", [DONE, b""], ids=["whole", "damaged"])
-def test_the_collector_is_left_as_it_was(wanted, end):
+def test_decoding_restores_the_gc_state(wanted, end):
     body = encode_row([(1, 5)]) * 2000 + end
     (gc.enable if wanted else gc.disable)()
     try:
@@ -186,7 +186,7 @@ def test_the_collector_is_left_as_it_was(wanted, end):
         gc.enable()
 
 
-def test_special_floats(decode):
+def test_infinity_nan_and_negative_zero_are_decoded(decode):
     values = [math.inf, -math.inf, math.nan, -0.0]
     found = []
     decode(b"".join(encode_row([(2, value)]) for value in values) + DONE, 0, 1, found)
@@ -196,7 +196,7 @@ def test_special_floats(decode):
 
 
 @pytest.mark.parametrize(("marker", "more"), [(DONE, False), (PART, True)])
-def test_no_columns_and_no_rows(decode, marker, more):
+def test_empty_result_is_decoded_from_its_end_marker(decode, marker, more):
     assert decode(marker, 0, 0, []) is more
     assert decode(marker, 0, 3, []) is more
 

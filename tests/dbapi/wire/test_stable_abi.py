@@ -20,7 +20,7 @@ SOURCES = sorted((Path(__file__).resolve().parents[3] / "native" / "rows").glob(
     ],
     ids=["a format with a length", "a macro that returns a constant"],
 )
-def test_the_sources_avoid_what_newer_headers_break_for_older_pythons(pattern):
+def test_c_sources_avoid_constructs_that_break_older_pythons(pattern):
     assert SOURCES
     found = {path.name: re.findall(pattern, path.read_text(encoding="utf-8")) for path in SOURCES}
     assert {name: uses for name, uses in found.items() if uses} == {}

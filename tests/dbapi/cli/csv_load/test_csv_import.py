@@ -24,7 +24,7 @@ def read(url, sql):
         return connection.execute(sql).fetchall()
 
 
-def test_a_table_is_made_from_the_first_line(run, url, tmp_path):
+def test_new_table_gets_its_column_names_from_the_first_line(run, url, tmp_path):
     file = tmp_path / "people.csv"
     file.write_text('name,age,height,zip\n"Ann, B.",41,1.7,01234\nBo,,2,99999\n', encoding="utf-8")
     for _ in range(2):
@@ -50,7 +50,7 @@ def test_a_header_says_which_columns_the_values_are_for(run, url, tmp_path):
     assert read(url, "SELECT name, Öre FROM people") == [("Ann", 41), ("Bo", 2), ("Cy", None)]
 
 
-def test_an_empty_text_stays_one_in_a_column_of_text(run, url, tmp_path):
+def test_empty_field_is_an_empty_string_in_text_columns_and_null_in_others(run, url, tmp_path):
     run("sql", url, "CREATE TABLE town (name VARCHAR(20) NOT NULL, size)")
     file = tmp_path / "town.csv"
     file.write_text(",\n", encoding="utf-8")
@@ -58,13 +58,13 @@ def test_an_empty_text_stays_one_in_a_column_of_text(run, url, tmp_path):
     assert read(url, "SELECT * FROM town") == [("", None)]
 
 
-def test_options_for_scripts_are_refused(run, url, tmp_path):
+def test_overwrite_flag_is_refused_for_csv_files(run, url, tmp_path):
     file = tmp_path / "people.csv"
     file.write_text("name\nAnn\n", encoding="utf-8")
     assert run("load", url, file, "--overwrite").exit_code == exit_status.USAGE
 
 
-def test_a_long_value_and_a_file_that_is_not_in_utf_8(run, url, tmp_path):
+def test_long_value_is_loaded_and_invalid_utf8_is_refused(run, url, tmp_path):
     file = tmp_path / "word.csv"
     file.write_text("word\n" + "x" * 200_000 + "\n", encoding="utf-8")
     done = run("load", url, file)
@@ -85,7 +85,7 @@ def test_rows_of_separators_only_are_reported(run, url, tmp_path):
     assert read(url, "SELECT count(*) FROM town") == [(3,)]
 
 
-def test_blobs_are_read_back(run, books, tmp_path):
+def test_exported_blobs_are_loaded_back_unchanged(run, books, tmp_path):
     file = tmp_path / "copy.csv"
     file.write_bytes(run("sql", books, "SELECT * FROM book", "--format", "csv").stdout_bytes)
     for _ in range(2):  # into a new table, and into one that is there
@@ -94,14 +94,14 @@ def test_blobs_are_read_back(run, books, tmp_path):
         run("sql", books, "DELETE FROM copy")
 
 
-def test_many_rows(run, url, tmp_path):
+def test_large_file_is_loaded_completely(run, url, tmp_path):
     file = tmp_path / "many.csv"
     file.write_text("n\n" + "".join(f"{n}\n" for n in range(25_000)), encoding="utf-8")
     assert run("load", url, file).exit_code == 0
     assert read(url, "SELECT count(*), sum(n) FROM many") == [(25_000, 312_487_500)]
 
 
-def test_a_line_with_too_few_values(run, url, tmp_path):
+def test_row_with_too_few_values_fails_with_its_line_number(run, url, tmp_path):
     file = tmp_path / "short.csv"
     file.write_text("a,b\n1,2\n3\n", encoding="utf-8")
     done = run("load", url, file)
@@ -141,7 +141,7 @@ def saved(separator, encoding="utf-8", end="\n", first=""):
         saved(";", first='"sep=;"\n') + "\u2028;1;\u2028,\n".encode(),
     ],
 )
-def test_forms_in_which_programs_save_a_table(run, url, tmp_path, data):
+def test_separator_encoding_and_line_ends_are_detected(run, url, tmp_path, data):
     file = tmp_path / "shop.csv"
     file.write_bytes(data)
     done = run("load", url, file)
@@ -152,7 +152,7 @@ def test_forms_in_which_programs_save_a_table(run, url, tmp_path, data):
     ]
 
 
-def test_what_cannot_be_recognised_is_named(run, url, tmp_path):
+def test_options_set_separator_encoding_decimal_sign_and_column_type(run, url, tmp_path):
     file = tmp_path / "price.txt"
     file.write_bytes("name;price,EUR\nMüller;3,50\n".encode("cp1252"))
     words = ("--separator", ";", "--encoding", "cp1252", "--decimal-comma", "--type", "name=CHAR")
@@ -179,7 +179,7 @@ def test_what_cannot_be_recognised_is_named(run, url, tmp_path):
         ("a,b\n1,M\u00fcller\n", "line 2 is not in UTF-8"),
     ],
 )
-def test_a_wrong_file_makes_no_table(run, url, tmp_path, text, named):
+def test_malformed_file_fails_and_creates_no_table(run, url, tmp_path, text, named):
     file = tmp_path / "size.csv"
     file.write_bytes(text.encode("latin-1"))
     done = run("load", url, file)
@@ -204,7 +204,7 @@ VALUES = {
 }
 
 
-def test_types_keep_each_value(run, url, tmp_path):
+def test_inferred_column_types_preserve_each_value(run, url, tmp_path):
     file = tmp_path / "value.csv"
     for kind, values in VALUES.items():
         for value in values:
@@ -233,7 +233,7 @@ def test_a_placeholder_for_missing_values_changes_no_type(run, url, tmp_path):
     ("first", "is_row"),
     [("1,Ann", True), ("Ann,2024-02-29", True), ("country,2019", False), ("q1,2nd", False)],
 )
-def test_a_first_line_of_values_is_reported(run, url, tmp_path, first, is_row):
+def test_header_that_looks_like_data_gets_a_warning(run, url, tmp_path, first, is_row):
     """PostgreSQL's COPY and MySQL write no column names, unless they are told to."""
     file = tmp_path / "people.csv"
     file.write_text(f"{first}\n2,Bo\n", encoding="utf-8")
@@ -242,7 +242,7 @@ def test_a_first_line_of_values_is_reported(run, url, tmp_path, first, is_row):
     assert ("the first line became the names" in done.stderr) == is_row
 
 
-def test_quotation_marks_that_belong_to_the_values(run, url, tmp_path):
+def test_no_quotes_flag_keeps_quotation_marks_in_values(run, url, tmp_path):
     """As in the tables of IMDb and GeoNames, and those that mysql prints."""
     file = tmp_path / "title.tsv"
     names = ['"Weird Al" Yankovic', '12" single', '"Heroes"', '"open']
@@ -262,7 +262,7 @@ def test_commas_between_thousands_are_reported(run, url, tmp_path):
     assert read(url, "SELECT cost FROM bill") == [("1,234.50",), ("0.99",)]
 
 
-def test_points_between_thousands(run, url, tmp_path):
+def test_decimal_comma_flag_reads_points_as_thousands_separators(run, url, tmp_path):
     """As spreadsheets and banks write them where the decimal sign is a comma."""
     file = tmp_path / "city.csv"
     rows = ["1.234,56;126.949;52.5201;192.168.100.101", "-2.000;3.677.472;13.405;192.168.100.102"]
@@ -280,7 +280,9 @@ def test_points_between_thousands(run, url, tmp_path):
 
 
 @pytest.mark.parametrize(("price", "is_noted"), [("3,45", True), ("3,450", False)])
-def test_points_beside_a_decimal_comma_get_a_note(run, url, tmp_path, price, is_noted):
+def test_ambiguous_points_in_a_file_with_decimal_commas_get_a_warning(
+    run, url, tmp_path, price, is_noted
+):
     file = tmp_path / "stock.tsv"
     file.write_text(f"price\tcount\n{price}\t1.200\n2\t3.400\n", encoding="utf-8")
     done = run("load", url, file)
@@ -291,7 +293,9 @@ def test_points_beside_a_decimal_comma_get_a_note(run, url, tmp_path, price, is_
 @pytest.mark.parametrize(
     ("value", "is_amount"), [("DR-1", False), ("CR7", False), ("12 CR", True), ("DR 1.50", True)]
 )
-def test_credit_and_debit_are_distinguished_from_names(run, url, tmp_path, value, is_amount):
+def test_amounts_with_cr_or_dr_get_a_warning_but_similar_codes_do_not(
+    run, url, tmp_path, value, is_amount
+):
     file = tmp_path / "entry.csv"
     file.write_text(f"id,entry\n1,{value}\n2,{value}\n", encoding="utf-8")
     assert ("formatted amounts" in run("load", url, file).stderr) == is_amount
@@ -321,7 +325,7 @@ def test_the_separator_is_found_if_all_rows_are_short(run, url, tmp_path, separa
     assert read(url, "SELECT a, b FROM count") == [(1, 2), (3, 4), (5, None)]
 
 
-def test_numbers_with_blanks_and_signs_as_programs_write_them(run, url, tmp_path):
+def test_decimal_comma_flag_reads_blanks_and_trailing_signs_in_numbers(run, url, tmp_path):
     """As in French spreadsheets, and in tables that SAP exports."""
     file = tmp_path / "account.csv"
     rows = ["1 234,56; 7;552 100 554", "-2\u202f000,5;12;552 100 555", " 1.500,00-;  9;"]
@@ -346,7 +350,9 @@ def test_lossy_numbers_for_a_table_that_exists_are_reported(run, url, tmp_path):
 
 
 @pytest.mark.parametrize(("first", "is_told"), [("Vorname,Alter", True), ("Ann,NA", False)])
-def test_other_names_than_those_of_the_table_are_reported(run, url, tmp_path, first, is_told):
+def test_header_with_unknown_names_is_loaded_as_a_row_with_a_warning(
+    run, url, tmp_path, first, is_told
+):
     run("sql", url, "CREATE TABLE people (name TEXT, age INTEGER)")
     file = tmp_path / "people.csv"
     file.write_text(f"{first}\nBo,5\n", encoding="utf-8")
@@ -356,14 +362,14 @@ def test_other_names_than_those_of_the_table_are_reported(run, url, tmp_path, fi
     assert read(url, "SELECT count(*) FROM people") == [(2,)]
 
 
-def test_a_name_that_the_table_lacks_is_reported(run, url, tmp_path):
+def test_column_that_the_table_lacks_is_reported(run, url, tmp_path):
     run("sql", url, "CREATE TABLE people (name TEXT, age INTEGER)")
     file = tmp_path / "people.csv"
     file.write_text("name,age,city\nBo,5,Rome\n", encoding="utf-8")
     assert "people has no column city" in run("load", url, file).stderr
 
 
-def test_lines_above_the_table_and_another_name(run, url, tmp_path):
+def test_flags_skip_leading_lines_and_name_the_table(run, url, tmp_path):
     """As banks write them."""
     file = tmp_path / "export 2026-05.csv"
     file.write_text("Account;DE89\n\nday;amount\n1 May;5\n", encoding="utf-8")
@@ -372,7 +378,7 @@ def test_lines_above_the_table_and_another_name(run, url, tmp_path):
     assert read(url, "SELECT day, amount FROM booking") == [("1 May", 5)]
 
 
-def test_a_file_that_grows_is_loaded_when_it_is_complete(url, tmp_path):
+def test_file_that_grows_during_the_load_fails_and_can_be_loaded_again(url, tmp_path):
     file = tmp_path / "log.csv"
     file.write_text("n,text\n1,a\n2,ab", encoding="utf-8")
 
@@ -387,7 +393,7 @@ def test_a_file_that_grows_is_loaded_when_it_is_complete(url, tmp_path):
     assert read(url, "SELECT text FROM log") == [("a",), ("abc",)]
 
 
-def test_a_type_for_a_column_that_exists_is_reported(run, url, tmp_path):
+def test_type_flag_for_an_existing_column_is_ignored_with_a_warning(run, url, tmp_path):
     run("sql", url, "CREATE TABLE town (zip INTEGER, name TEXT)")
     file = tmp_path / "town.csv"
     file.write_text("zip,name\n01234,Bonn\n", encoding="utf-8")
@@ -398,7 +404,7 @@ def test_a_type_for_a_column_that_exists_is_reported(run, url, tmp_path):
     assert "('01234' in line 2)" in changed
 
 
-def test_equal_and_empty_names(run, url, tmp_path):
+def test_header_with_duplicate_and_empty_names_is_loaded(run, url, tmp_path):
     file = tmp_path / "survey.csv"
     for rows in (1, 2):
         file.write_text("id,Other,other,,\n1,a,b,,\n", encoding="utf-8")
@@ -409,7 +415,7 @@ def test_equal_and_empty_names(run, url, tmp_path):
         ]
 
 
-def test_a_load_that_stopped_goes_on(run, url, tmp_path):
+def test_failed_load_resumes_after_the_file_is_corrected(run, url, tmp_path):
     """The member refuses a row behind the first batches."""
     file = tmp_path / "item.csv"
     lines = [f"{n},item {n}\n" for n in range(25_000)]
@@ -438,7 +444,7 @@ def items(tmp_path):
     return file
 
 
-def test_a_load_that_an_earlier_release_began_goes_on(run, url, items):
+def test_load_begun_by_an_earlier_release_resumes(run, url, items):
     """The record is the one that release f636ce9 leaves after the first batch."""
     left = """
         CREATE TABLE item (id INTEGER, name TEXT);
@@ -465,7 +471,7 @@ def test_a_batch_whose_commit_is_lost_is_inserted_once(run, proxy, database, ite
     assert read(url, "SELECT name FROM sqlite_master") == [("item",)]
 
 
-def test_a_load_stops_when_another_one_has_passed_it(url, items):
+def test_load_stops_when_a_concurrent_load_of_the_file_overtakes_it(url, items):
     options, others = dqlite_dbapi.parse_options(url), []
 
     def overtake(_done, _total, title):
@@ -477,7 +483,7 @@ def test_a_load_stops_when_another_one_has_passed_it(url, items):
     assert read(url, "SELECT count(*), count(DISTINCT id) FROM item") == [(12_000, 12_000)]
 
 
-def test_rows_that_were_deleted_are_loaded_again(run, url, tmp_path):
+def test_failed_load_starts_over_if_its_rows_were_deleted(run, url, tmp_path):
     file = tmp_path / "item.csv"
     text = "id\n" + "".join(f"{n}\n" for n in range(12_000))
     run("sql", url, "CREATE TABLE item (id INTEGER CHECK (id <> 11000))")
@@ -489,7 +495,7 @@ def test_rows_that_were_deleted_are_loaded_again(run, url, tmp_path):
     assert read(url, "SELECT count(*) FROM item") == [(11_999,)]
 
 
-def test_long_texts_are_committed_by_the_mebibyte(run, url, tmp_path):
+def test_batches_of_long_texts_are_limited_by_size(run, url, tmp_path):
     file = tmp_path / "page.csv"
     body = "word " * 100_000
     file.write_text("n,body\n" + f"1,{body}\n" * 7 + "x,\n", encoding="utf-8")
@@ -499,7 +505,7 @@ def test_long_texts_are_committed_by_the_mebibyte(run, url, tmp_path):
     assert read(url, "SELECT count(*) FROM page") == [(6,)]
 
 
-def test_ctrl_c_and_then_the_rest(run, url, tmp_path):
+def test_load_resumes_after_ctrl_c(run, url, tmp_path):
     file = tmp_path / "many.csv"
     rows = 60_000
     file.write_text(

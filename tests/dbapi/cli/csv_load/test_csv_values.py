@@ -55,7 +55,7 @@ KINDS = [
 
 @pytest.mark.parametrize("declared", [None, "INTEGER", "REAL", "STRING", "TEXT"])
 @pytest.mark.parametrize("seed", range(4))
-def test_values_that_go_in_come_out(load, url, tmp_path, declared, seed):
+def test_random_values_are_stored_unchanged_or_get_a_warning(load, url, tmp_path, declared, seed):
     chance = random.Random(f"{declared} {seed}")
     columns = []
     for _ in range(10):
@@ -115,7 +115,7 @@ def test_values_that_go_in_come_out(load, url, tmp_path, declared, seed):
         ("3.1 3.10 007", "TEXT", None),
     ],
 )
-def test_a_note_names_column_value_and_line(load, values, declared, told):
+def test_warning_names_column_value_and_line(load, values, declared, told):
     text = "id,a\n" + "".join(f"1,{value}\n" for value in values.split())
     notes = load(text, columns=None if declared is None else f"id INTEGER, a {declared}")
     if told is None:
@@ -126,13 +126,13 @@ def test_a_note_names_column_value_and_line(load, values, declared, told):
         assert f"({told!r} in line {values.split().index(told) + 2})" in note
 
 
-def test_a_number_far_down_among_words_is_reported(load):
+def test_leading_zeros_late_in_a_text_column_get_a_warning(load):
     text = "a\n" + "".join(f"x{number}\n" for number in range(5000)) + "007\n"
     assert "('007' in line 5002)" in load(text, columns="a STRING")
 
 
 @pytest.mark.parametrize("debit", ["(15.75)", "15.75-", "\N{MINUS SIGN}15.75", "+15.75"], ids=ascii)
-def test_the_hint_for_signs_works(load, url, debit):
+def test_suggested_numeric_type_parses_signed_amounts(load, url, debit):
     text = f"id,net amount\n1,1234.50\n2,{debit}\n"
     assert "--type 'net amount=NUMERIC'" in load(text)
     assert load(text, "--type", "net amount=NUMERIC") == ""
@@ -142,20 +142,20 @@ def test_the_hint_for_signs_works(load, url, debit):
     assert read(url, "SELECT a FROM t") == [(amount,)]
 
 
-def test_notes_on_many_columns_are_few(load):
+def test_number_of_column_warnings_is_limited(load):
     names = ",".join(f"c{number}" for number in range(50))
     notes = load(f"{names}\n{','.join(['$1'] * 50)}\n").splitlines()
     assert len(notes) == 21
     assert "30 more columns" in notes[-1]
 
 
-def test_a_refused_row_comes_with_the_notes(load):
+def test_constraint_error_is_shown_with_the_conversion_warnings(load):
     told = load("a\n1.1\n1.10\n", columns="a STRING UNIQUE", status=exit_status.FAILED)
     assert "line 3: UNIQUE" in told
     assert "zeros at the end" in told
 
 
-def test_names_in_words_find_their_columns(load, url):
+def test_headers_match_columns_despite_case_blanks_and_underscores(load, url):
     text = "Order Date,Customer ID\n2024-03-05,17\n"
     assert load(text, columns="customer_id INTEGER, orderDate TEXT") == ""
     assert read(url, "SELECT * FROM t") == [(17, "2024-03-05")]
@@ -172,11 +172,11 @@ def test_names_in_words_find_their_columns(load, url):
         ("name,town\nBo,Rome\nname,town\nCy,Lund\n", None, "line 3 repeats the names"),
     ],
 )
-def test_names_and_rows_are_not_confused_silently(load, text, columns, told):
+def test_first_line_that_may_be_header_or_data_gets_a_warning(load, text, columns, told):
     assert told in load(text, columns=columns)
 
 
-def test_new_names_differ_from_those_of_the_file():
+def test_renamed_duplicate_headers_do_not_collide_with_other_headers():
     assert unique_names(["x", "x", "x_2"]) == ["x_1", "x_2_2", "x_2"]
 
 
@@ -188,7 +188,7 @@ def test_new_names_differ_from_those_of_the_file():
         (['"two\nlines"', '"12"" single"'], None),
     ],
 )
-def test_quotation_marks_that_may_belong_to_values(load, url, titles, told):
+def test_ambiguous_quotation_marks_get_a_warning(load, url, titles, told):
     text = "id\ttitle\n" + "".join(f"1\t{title}\n" for title in titles)
     notes = load(text, name="t.tsv")
     if told is None:
@@ -210,7 +210,7 @@ OTHERS = {
 
 
 @pytest.mark.parametrize("named", OTHERS)
-def test_a_file_of_another_kind_is_named(load, run, url, named):
+def test_error_names_the_format_of_an_unsupported_file(load, run, url, named):
     text = OTHERS[named]
     told = [run("sql", url, text=text).stderr]
     for name, *options in (["t.json"], ["t.csv"], ["t.txt", "--separator", ","]):
@@ -225,13 +225,13 @@ def test_json_within_values_is_loaded(load, url):
     assert read(url, "SELECT sum(a ->> 'a') FROM t") == [(3,)]
 
 
-def test_csv_and_sql_by_other_names(load):
+def test_csv_or_sql_with_a_misleading_file_extension_gets_a_hint(load):
     text = "Release Date;name\n1 May;Ann\n"
     assert "--separator ';'" in load(text, name="t.txt", status=exit_status.FAILED)
     assert "is an SQL script" in load("CREATE TABLE t (a, b);\n", status=exit_status.FAILED)
 
 
-def test_too_many_columns(load):
+def test_file_with_too_many_columns_is_refused(load):
     text = ",".join(f"gene{number}" for number in range(30_000))
     assert "30,000 columns" in load(f"{text}\n", status=exit_status.FAILED)
 

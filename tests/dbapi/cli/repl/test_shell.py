@@ -76,7 +76,7 @@ def leader_shown(terminal, dqlite_cluster):
 
 
 @pytest.mark.release
-def test_a_session_with_a_failover(terminal, dqlite_cluster, tmp_path):
+def test_interactive_session_survives_failovers(terminal, dqlite_cluster, tmp_path):
     terminal.ask("CREATE TABLE books (id INTEGER PRIMARY KEY, title TEXT);")
     assert "1 row affected" in terminal.ask("INSERT INTO books VALUES (1, 'Momo');")
     assert "books" in terminal.ask(".tables")
@@ -113,7 +113,7 @@ def test_a_session_with_a_failover(terminal, dqlite_cluster, tmp_path):
     assert (tmp_path / "config" / "dqlite-py" / "history").exists()
 
 
-def test_a_statement_ends_with_a_semicolon(terminal):
+def test_statement_runs_only_after_its_semicolon(terminal):
     """Else its first line alone would change all rows."""
     terminal.ask("CREATE TABLE price (id, euro);")
     terminal.ask("INSERT INTO price VALUES (1, 5), (2, 5);")
@@ -121,7 +121,7 @@ def test_a_statement_ends_with_a_semicolon(terminal):
     assert "1 row affected" in terminal.ask("WHERE id = 1;")
 
 
-def test_rows_in_a_file(terminal, tmp_path):
+def test_output_command_writes_only_the_rows_to_the_file(terminal, tmp_path):
     """Without the prompt and what was typed, which no program could read."""
     file = tmp_path / "rows.csv"
     for line in (".mode csv", f".output {file}", "SELECT 1 AS a;", ".output", "SELECT 2 AS b;"):
@@ -129,7 +129,7 @@ def test_rows_in_a_file(terminal, tmp_path):
     assert file.read_text(encoding="utf-8") == '"a"\n"1"\n'
 
 
-def test_commands_for_the_cluster(terminal, dqlite_cluster):
+def test_dot_commands_inspect_and_change_the_cluster(terminal, dqlite_cluster):
     leader = dqlite_cluster.leader_index()
     follower = dqlite_cluster.members[(leader + 1) % 3]
     assert follower.address in terminal.ask(".cluster")
@@ -171,7 +171,7 @@ def test_ctrl_c_at_any_time_leaves_the_shell_open(terminal):
     terminal.see("12321")
 
 
-def test_without_a_home(books, tmp_path):
+def test_shell_works_without_a_writable_home_directory(books, tmp_path):
     """In a container, nobody may be able to write to the home directory."""
     (tmp_path / "file").touch()
     home = str(tmp_path / "file")
@@ -224,7 +224,7 @@ def test_a_dump_does_not_replace_a_link(pipe, run, books, tmp_path):
     assert link.read_bytes() == content
 
 
-def test_statements_and_commands_from_a_pipe(pipe, tmp_path):
+def test_piped_statements_and_commands_run_until_the_first_error(pipe, tmp_path):
     done = pipe("SELECT title\nFROM book\nWHERE id = 1;\n.tables\nSELECT 'a;b' AS c; SELECT 7")
     assert done.exit_code == exit_status.DONE, done.stderr
     assert [word for word in ("Momo", "book", "a;b", "7") if word not in done.stdout] == []
@@ -247,7 +247,7 @@ def test_statements_and_commands_from_a_pipe(pipe, tmp_path):
     assert pipe("SELECT count(*) FROM book;").exit_code == exit_status.DONE
 
 
-def test_commands_in_capitals_and_after_a_statement(books, pipe):
+def test_commands_work_in_upper_case_and_after_a_statement(books, pipe):
     assert pipe("\\T list\nSELECT 7 AS n;").stdout == "n\n7\n"
     session = ShellSession(parse_options(books))
     with closing(session.conn):
@@ -255,7 +255,7 @@ def test_commands_in_capitals_and_after_a_statement(books, pipe):
     assert (results[0], ("book",) in results[1], results[2]) == ([(7,)], True, [(8,)])
 
 
-def test_markup_in_values_stays_text(pipe):
+def test_markup_formats_escape_values(pipe):
     modes = ("jira", "mediawiki", "moinmoin", "textile", "orgtbl", "rst", "github")
     done = pipe("".join(f".mode {mode}\nSELECT 'a|b' AS \"c|d\", NULL;\n" for mode in modes))
     for escaped, count in (("&#124;", 4), ("\\vert{}", 1), ("\\|", 2)):
@@ -263,7 +263,7 @@ def test_markup_in_values_stays_text(pipe):
     assert "<null>" not in done.stdout  # a tag, which nobody would see
 
 
-def test_rows_for_other_programs(pipe, tmp_path):
+def test_csv_json_and_list_modes_write_exact_values(pipe, tmp_path):
     """Scripts for sqlite3's shell name a format and a file."""
     file = tmp_path / "my books.csv"
     query = "SELECT title || char(13, 10) || char(31) AS title FROM book WHERE id = 1;"
@@ -286,13 +286,13 @@ def test_rows_for_other_programs(pipe, tmp_path):
         (".import missing.csv t", "missing.csv: No such file"),
     ],
 )
-def test_commands_that_a_script_cannot_have(pipe, command, cause):
+def test_unusable_command_in_a_script_fails_with_one_line(pipe, command, cause):
     done = pipe(command)
     assert (done.exit_code, len(done.stderr.splitlines())) == (exit_status.FAILED, 1)
     assert cause in done.stderr
 
 
-def test_a_csv_file_with_the_options_of_load(pipe, tmp_path):
+def test_import_command_accepts_the_options_of_load(pipe, tmp_path):
     file = tmp_path / "people of may.csv"
     file.write_text("May\nname;size\nAnn;1,5\n", encoding="utf-8")
     options = "--csv --skip 1 --separator ; --decimal-comma"

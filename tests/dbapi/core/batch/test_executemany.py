@@ -43,14 +43,14 @@ def compare(connection, local, case):
 
 
 @pytest.mark.parametrize("case", CASES, ids=NAMES)
-def test_autocommit_gives_the_result_of_a_loop(single, database, case):
+def test_executemany_in_autocommit_matches_sqlite3(single, database, case):
     with closing(connect(single.addresses, database, autocommit=True)) as connection:
         compare(connection, sqlite3.connect(":memory:", isolation_level=None), case)
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("case", CASES, ids=NAMES)
-def test_members_of_other_programs_give_the_same_result(others, database, case):
+def test_executemany_on_plain_libdqlite_members_matches_sqlite3(others, database, case):
     with closing(connect(others.addresses, database)) as connection:
         compare(connection, sqlite3.connect(":memory:"), case)
 
@@ -143,6 +143,6 @@ def test_rows_that_are_too_much_for_one_transaction_are_committed_in_several(las
         ("INSERT INTO t (a) SELECT ?", None),
     ],
 )
-def test_only_plain_inserts_take_many_rows_elsewhere(sql, params):
+def test_only_plain_inserts_are_rewritten_as_multi_row_inserts(sql, params):
     template = find_template(classify(sql))
     assert (template and template.params) == params

@@ -36,7 +36,7 @@ def count(connection):
     return connection.execute("SELECT count(*) FROM t").fetchone()[0]
 
 
-def test_statements_of_all_kinds(connection):
+def test_script_runs_statements_of_all_kinds(connection):
     connection.executescript(f"""
         PRAGMA foreign_keys = OFF; BEGIN; {TABLE} {inserts(*range(500))}
         CREATE TEMP TABLE x AS SELECT max(id) AS m FROM t;
@@ -58,7 +58,7 @@ def test_statements_of_all_kinds(connection):
         (f"{TABLE} SELECT 1; {inserts(1)} SELECT 1; {inserts(1)}", 5, 4, 1),
     ],
 )
-def test_an_error_tells_what_failed_and_what_is_committed(
+def test_error_names_the_failed_statement_and_the_committed_count(
     connection, script, failed, committed, there
 ):
     with pytest.raises(IntegrityError) as caught:
@@ -69,7 +69,7 @@ def test_an_error_tells_what_failed_and_what_is_committed(
 
 
 @pytest.mark.parametrize("wrong", ["'\0'", "'\ud800'"])
-def test_a_statement_that_cannot_be_sent_comes_after_those_before_it(connection, wrong):
+def test_statements_before_an_unencodable_one_are_committed(connection, wrong):
     with pytest.raises(DataError, match="statement 4 of the script; 3 committed"):
         connection.executescript(f"{TABLE}{inserts(1, 2)}INSERT INTO t VALUES (3, {wrong});")
     assert count(connection) == 2

@@ -156,7 +156,7 @@ def test_a_failover_costs_one_login_for_each_connection(old_leader, password):
     assert (process.go(0.3), process.logins) == ([Session] * 30, 31)
 
 
-def test_each_connection_has_its_own_limit_and_the_next_one_takes_over():
+def test_queued_connections_time_out_separately_and_the_search_continues():
     process = Process("refused", "", "")
     for timeout in (2, 10, 1):
         process.connect(timeout=timeout)
@@ -167,7 +167,7 @@ def test_each_connection_has_its_own_limit_and_the_next_one_takes_over():
     assert process.go(0.2)[2:] == [Session]
 
 
-def test_few_log_in_at_a_busy_member():
+def test_concurrent_logins_at_a_busy_member_are_limited():
     process = Process(A, A, A)
     process.login_time = lambda: 0.03 * process.under_way
     process.connect(100)
@@ -175,7 +175,7 @@ def test_few_log_in_at_a_busy_member():
     assert process.peak <= 6
 
 
-def test_logins_are_not_given_up_at_a_member_that_is_known_to_be_slow():
+def test_logins_at_a_member_known_to_be_slow_are_not_abandoned():
     process = Process(A, A, A)
     process.login_time = lambda: 0.8
     process.connect(20)
@@ -183,7 +183,7 @@ def test_logins_are_not_given_up_at_a_member_that_is_known_to_be_slow():
 
 
 @pytest.mark.parametrize(("options", "rounds"), [({}, 6), ({"user": None, "password": None}, 2)])
-def test_many_connect_at_once_over_a_long_line(options, rounds):
+def test_connections_open_in_parallel_on_a_high_latency_network(options, rounds):
     process = Process(A, A, A)
     process.login_time = lambda: 0.25
     process.connect(100, **options)
@@ -199,7 +199,7 @@ def test_a_near_follower_does_not_make_a_distant_leader_look_busy():
 
 @pytest.mark.parametrize("options", [{}, {"user": None, "password": None}])
 @pytest.mark.parametrize("timeout", [2, 60])
-def test_steady_arrivals_recover_from_an_outage_that_outlasts_their_limit(options, timeout):
+def test_queue_recovers_from_an_outage_longer_than_the_callers_timeouts(options, timeout):
     process, tasks = Process("", "", ""), []
     process.login_time = lambda: 0.25
     for turn in range(250):
@@ -213,7 +213,7 @@ def test_steady_arrivals_recover_from_an_outage_that_outlasts_their_limit(option
     assert process.go()[-120:] == [Session] * 120
 
 
-def test_a_refusal_ends_the_connections_with_that_password_only():
+def test_refused_login_fails_only_connections_with_that_password():
     process = Process(A, A, A)
     refusal = AuthenticationError("wrong", code=LOGIN_REFUSED)
     process.connect(30, refusal=refusal, password=lambda: "wrong")
@@ -224,7 +224,7 @@ def test_a_refusal_ends_the_connections_with_that_password_only():
     assert process.logins <= 12
 
 
-def test_a_member_without_users_counts_as_no_leader():
+def test_member_not_ready_for_logins_gives_a_retryable_no_leader():
     process = Process("", "refused", "refused")
     process.store = MemoryNodeStore(ADDRESSES)
     process.connect(refusal=NoLeader("no users", code=LOGIN_LATER))
@@ -233,7 +233,7 @@ def test_a_member_without_users_counts_as_no_leader():
     assert process.logins <= 22
 
 
-def test_a_hopeless_search_does_not_end_a_connection_that_came_late():
+def test_failed_leader_search_does_not_fail_a_later_connection():
     process = Process(*["refused"] * 3)
     process.store = MemoryNodeStore((A,))
     process.connect()
@@ -258,7 +258,7 @@ def test_trouble_with_one_database_does_not_hold_up_another(error):
     assert process.go().count(Session) == 1
 
 
-def test_a_searcher_that_hangs_is_overtaken():
+def test_waiter_takes_over_a_hanging_leader_search():
     process = Process(A, A, A)
     process.connect(2)
     next(hanging := process.tasks.pop(0))
@@ -274,7 +274,7 @@ def test_a_signal_handler_does_not_wait_for_its_own_thread():
     interrupted.close()
 
 
-def test_an_address_of_several_members_is_connected_again_now_and_then():
+def test_load_balancer_address_is_redialled_at_a_limited_rate():
     process = Process("refused", "refused", "refused")
     process.members["balancer:1"] = ""
     process.store = MemoryNodeStore(("balancer:1",))
@@ -286,7 +286,7 @@ def test_an_address_of_several_members_is_connected_again_now_and_then():
 @pytest.mark.parametrize(
     ("named", "result", "logins"), [(C, ConnectionLost, 2), (A, type(None), 1)]
 )
-def test_one_connection_looks_for_the_successor(named, result, logins):
+def test_connections_share_one_search_for_the_next_leader(named, result, logins):
     process = Process("silent", named, named)
     silent, group = Session(A, process.clock, 1), Group.of(process.store, LOGIN)
     silent.leader = A
@@ -296,7 +296,7 @@ def test_one_connection_looks_for_the_successor(named, result, logins):
     assert (process.go(), process.logins) == ([result] * 15, logins)
 
 
-def test_a_check_that_was_stopped_does_not_take_the_leader_for_silent():
+def test_aborted_check_does_not_declare_the_leader_lost():
     process = Process(B, B, B)
     busy, group = Session(A, process.clock, 1), Group.of(process.store, LOGIN)
     busy.leader = A
@@ -326,7 +326,7 @@ def test_a_login_is_not_wasted_on_a_member_that_opens_databases_slowly():
     assert (process.go(2.5), process.logins) == ([Session] * 21, 21)
 
 
-def test_a_busy_successor_is_not_given_up():
+def test_slow_new_leader_is_found_without_repeated_logins():
     process = Process("silent", B, B)
     process.login_time = lambda: 1.5
     silent, group = Session(A, process.clock, 30), Group.of(process.store, LOGIN)
@@ -339,7 +339,7 @@ def test_a_busy_successor_is_not_given_up():
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_whoever_is_cancelled_the_others_connect_and_nothing_is_left(seed):
+def test_cancelled_waiters_neither_block_others_nor_leak_the_queue(seed):
     chance, process = random.Random(seed), Process("refused", "", "")
     for turn in range(20):
         process.connect(3)

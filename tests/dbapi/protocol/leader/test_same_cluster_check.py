@@ -70,7 +70,7 @@ def test_a_second_cluster_is_refused_each_time(others):
         *("replaced one by one", "new, with the founder's list", "another name"),
     ],
 )
-def test_what_is_no_second_cluster(others):
+def test_dead_or_stale_members_are_not_taken_for_a_second_cluster(others):
     clusters = Clusters(others)
     assert clusters.leader(MemoryNodeStore(("a:1", "b:1", "x:1", "y:1"))) == "a:1"
     assert clusters.now <= 2 * GRACE

@@ -30,7 +30,7 @@ def test_the_leader_itself_is_asked_once():
     assert cluster.opened == ["a:1"]
 
 
-def test_a_redirect_is_followed_and_believed_only_from_the_leader():
+def test_redirect_is_followed_to_the_leader():
     cluster, _, find = search({"a:1": "b:1", "b:1": "b:1"}, ["a:1"])
     assert find().address == "b:1"
     assert cluster.opened == ["a:1", "b:1"]
@@ -54,7 +54,7 @@ def test_a_lost_leader_is_forgotten():
 
 
 @pytest.mark.parametrize("other", ["refused", "silent", "", "c:1"])
-def test_members_that_do_not_help_are_passed(other):
+def test_search_skips_dead_silent_and_misinformed_members(other):
     _, _, find = search({"a:1": other, "b:1": "b:1"}, ["a:1", "b:1"])
     assert find().address == "b:1"
 
@@ -111,7 +111,7 @@ def test_without_a_leader_the_error_names_each_member(members):
     assert cluster.now <= 5.0
 
 
-def test_a_last_attempt_without_time_does_not_hide_the_reason():
+def test_timeout_of_the_last_attempt_does_not_hide_the_earlier_error():
     members = {"a:1": ""}
 
     def freeze():
@@ -124,7 +124,7 @@ def test_a_last_attempt_without_time_does_not_hide_the_reason():
     assert "silent" not in str(caught.value)
 
 
-def test_the_advice_is_that_of_the_cause():
+def test_no_leader_error_keeps_the_hint_of_its_cause():
     def refuse(session):
         yield b""
         raise OperationalError("untrusted", address=session.address, hint="trust it")
