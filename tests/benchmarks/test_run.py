@@ -233,7 +233,7 @@ def test_writers_that_have_failed_have_no_figures() -> None:
     assert [row[1:] for row in rows] == [["1", "300", "", "", "10.0"]]
 
 
-def test_a_run_of_writers_alone_keeps_the_other_tables(tmp_path: Path) -> None:
+def test_writers_only_benchmark_leaves_other_tables_of_the_page_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text("<!-- cases -->\nkept\n<!-- end -->\n<!-- writers -->\nold\n<!-- end -->\n")
     page.update(path, {**report(), "cases": {}})

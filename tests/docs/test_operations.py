@@ -107,9 +107,9 @@ def reader(dqlite_cluster: LocalCluster, dqlite_url: str, tmp_path: Path) -> Rea
     return made
 
 
-def test_the_checks_find_a_healthy_cluster(reader: Reader) -> None:
+def test_documented_health_checks_pass_on_a_healthy_cluster(reader: Reader) -> None:
     """A check gives up after a second or two, so each is repeated until it succeeds."""
-    name = "tests/docs/test_operations.py::test_the_checks_find_a_healthy_cluster"
+    name = "tests/docs/test_operations.py::test_documented_health_checks_pass_on_a_healthy_cluster"
     pages = (DOCS / "how-to" / f"{page}.md" for page in ("operate", "failures"))
     lines = [
         line for p in pages for b in blocks(p) if b.test == name for line in b.code.splitlines()

@@ -69,7 +69,9 @@ def forget_files(member):
     [["UPDATE t SET b = randomblob(1000)"], ["DELETE FROM t WHERE k > 10", "VACUUM"]],
     ids=["written over", "cut off"],
 )
-def test_an_old_reader_keeps_its_rows_while_the_files_change(member, writer, database, change):
+def test_open_read_transaction_keeps_its_snapshot_while_files_are_rewritten(
+    member, writer, database, change
+):
     rows = writer.execute(ALL).fetchall()
     with closing(connect(member.address, database, autocommit=True)) as reader:
         reader.execute("BEGIN")

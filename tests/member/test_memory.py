@@ -38,7 +38,7 @@ def test_long_statements_are_not_kept_in_the_statement_cache(member, database):
         assert peak_memory(member.pid) < 120
 
 
-def test_statements_of_many_rows_are_kept_up_to_a_size(member, database):
+def test_multi_row_inserts_are_kept_in_the_statement_cache_up_to_a_memory_limit(member, database):
     """Compiled, each has 500 KB."""
     with ExitStack() as stack:
         for _ in range(4):

@@ -107,7 +107,7 @@ def test_wide_but_shallow_expression_is_accepted(raw, wide):
     assert raw.query(f"SELECT ({wide}) IS NULL OR 1 AS x FROM t") == [(1,)]
 
 
-def test_a_refusal_leaves_the_transaction_open(raw):
+def test_nesting_error_leaves_the_transaction_open(raw):
     raw.execute("BEGIN; UPDATE t SET a = 'kept'")
     with pytest.raises(Refused, match=TOO_DEEP):
         raw.query(*statements("WITH of sums", 60))

@@ -236,7 +236,7 @@ def test_a_long_result_is_replayed(db):
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_an_answer_of_any_size_is_compared(db, is_changed):
+def test_replay_detects_a_changed_result_of_any_size(db, is_changed):
     db.plain.execute("INSERT INTO t VALUES (1, printf('%.*c', 400000, 'x') || 'a')")
     a = db.begin()
     a.execute(COUNT)
@@ -248,7 +248,7 @@ def test_an_answer_of_any_size_is_compared(db, is_changed):
         a.execute("COMMIT")
 
 
-def test_pages_that_were_only_read_do_not_keep_the_lock(db):
+def test_reading_many_pages_does_not_prevent_parking_a_transaction(db):
     db.plain.execute("INSERT INTO other VALUES (zeroblob(6000000))")
     a = db.open()
     a.execute(f"PRAGMA cache_size = -64000; PRAGMA quick_check; {BEGIN}; {COUNT}")

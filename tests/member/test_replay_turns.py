@@ -35,7 +35,7 @@ def assert_side_by_side(writers: Writers, sql: str) -> None:
             client.query(statement)
 
 
-def test_writers_get_the_turn_in_order(writers):
+def test_writers_of_a_serialized_table_run_in_arrival_order(writers):
     start_turns(writers)
     first, *others = (writers.begin() for _ in range(4))
     first.query(NEW)
@@ -202,7 +202,7 @@ def test_writers_stay_serialized_only_while_they_depend_on_each_other(writers, d
     assert_side_by_side(writers, NEW)
 
 
-def test_turns_are_reported_for_their_database_only(writers):
+def test_table_serialization_is_reported_only_for_its_own_database(writers):
     start_turns(writers)
     writers.begin().query(NEW)
     names = (writers.database, "another", None)

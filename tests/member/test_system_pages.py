@@ -45,7 +45,7 @@ def resident(member):
     return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) << 10
 
 
-def test_frames_in_use_keep_their_pages_when_their_neighbours_are_freed(raw):
+def test_freeing_cache_frames_does_not_corrupt_others_in_the_same_os_page(raw):
     raw.execute(FILL, ROWS)
     for _ in range(2):
         raw.execute("UPDATE t SET n = n + 1 WHERE id % 2 = 0")
@@ -53,7 +53,7 @@ def test_frames_in_use_keep_their_pages_when_their_neighbours_are_freed(raw):
     assert raw.query("SELECT sum(n), sum(length(body)) FROM t") == [(ROWS, 3500 * ROWS)]
 
 
-def test_free_frames_go_back_to_the_system(member, raw):
+def test_freed_cache_memory_is_returned_to_the_os(member, raw):
     raw.execute("BEGIN")
     raw.execute(FILL, 2 * ROWS)
     peak = resident(member)

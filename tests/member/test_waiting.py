@@ -80,7 +80,7 @@ def test_a_transaction_can_write_after_a_wait(raw, connect, sql):
     client.execute("COMMIT")
 
 
-def test_a_script_waits_where_it_begins_to_write(raw, connect):
+def test_script_runs_its_no_op_statements_and_stops_at_a_blocked_write(raw, connect):
     raw.execute("BEGIN IMMEDIATE")
     client = connect()
     assert client.execute_many(0, "DROP TABLE IF EXISTS u; INSERT INTO t VALUES (2, 'y')").done == 1

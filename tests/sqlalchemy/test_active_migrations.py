@@ -36,7 +36,9 @@ def test_a_second_connection_causes_one_warning(db, own_log):
     assert "second connection" in message
 
 
-def test_another_database_is_not_affected(db, url_for, members, scheme, database, create, own_log):
+def test_running_migration_does_not_affect_another_database(
+    db, url_for, members, scheme, database, create, own_log
+):
     other = create(url_for(members.addresses, scheme).replace(database, database + "_other"))
 
     def revision(_):

@@ -364,7 +364,7 @@ def test_foreign_keys_pragma_of_a_revision_is_reset_after_the_migration(
         assert are_on(connection) is bool(suffix)
 
 
-def test_the_pragma_of_env_py_does_not_reach_the_pool(make_engine):
+def test_foreign_keys_pragma_of_env_py_does_not_leak_into_the_pool(make_engine):
     engine = make_engine("&foreign_keys=true", pool_size=1, max_overflow=0)
     with engine.begin() as connection:
         connection.exec_driver_sql("PRAGMA foreign_keys=OFF")

@@ -531,7 +531,7 @@ def test_a_callers_transaction_may_read_the_old_columns_of_a_table(db):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
-def test_a_read_in_another_thread_is_logged(db, caplog):
+def test_read_in_another_thread_warns_that_it_misses_the_migrations_changes(db, caplog):
     with ThreadPoolExecutor() as pool:
         run(db, cents, lambda _: pool.submit(rows, db).result())
     assert "a connection in another thread does not see" in caplog.text

@@ -198,7 +198,7 @@ def test_migration_may_replace_parent_rows_if_children_keep_the_same_parent(db, 
 
 
 @pytest.mark.parametrize("db", ["NO ACTION"], indirect=True)
-def test_children_may_move_before_their_parents(db):
+def test_child_keys_may_be_updated_before_their_parent_keys(db):
     migrate(db, "UPDATE grants SET role = 3 - role", SWAP)
     assert grants(db) == BEFORE
 

@@ -370,7 +370,7 @@ def test_autocommit_block_commits_the_callers_transaction_if_needed_and_warns(
 
 
 @blocking
-def test_no_block_commits_a_dry_run_that_begins_after_configure(make_engine):
+def test_autocommit_block_does_not_commit_a_dry_run_begun_after_configure(make_engine):
     db = make_engine("&foreign_keys=true")
     with db.connect() as connection:
         context = configure(connection, family(db, lambda op, _: op.execute("DELETE FROM c")))
@@ -405,7 +405,7 @@ def test_begin_transaction_commits_a_transaction_that_env_py_left_open(db, fails
 
 @blocking
 @pytest.mark.parametrize("revision", [commit_method, begin_and_commit])
-def test_a_revision_that_commits_a_dry_run_is_named(db, own_log, revision):
+def test_rollback_error_names_the_revision_that_committed_a_dry_run(db, own_log, revision):
     with db.connect() as connection:
         context = configure(connection, [table("a"), revision, table("b")])
         connection.begin()

@@ -141,7 +141,7 @@ def test_for_update_keeps_the_lock_after_a_write(make_engine, other):
 
 
 @pytest.mark.parametrize("has_written", [False, True])
-def test_a_migration_keeps_the_lock(make_engine, other, has_written):
+def test_migration_holds_the_write_lock_even_in_concurrent_mode(make_engine, other, has_written):
     def upgrade(op):
         op.execute(ADD)
         write_lock_error(other)

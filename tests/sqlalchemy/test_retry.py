@@ -240,7 +240,7 @@ def test_autocommit_connection_stays_in_autocommit_afterwards(bind, stored):
     assert stored() == ["a", "b"]
 
 
-def test_an_integrity_error_is_not_repeated(run, stored):
+def test_integrity_error_is_not_retried(run, stored):
     run(add("x"))
     calls = []
 

@@ -116,7 +116,7 @@ def test_a_url_with_a_directory_needs_linux(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
-def test_the_fixtures_need_a_test_url(url, tmp_path, monkeypatch):
+def test_pytest_fixtures_need_dqlite_test_url_on_windows(url, tmp_path, monkeypatch):
     (tmp_path / "test_it.py").write_text(APPLICATION_TESTS)
     monkeypatch.chdir(tmp_path)
     assert "$env:DQLITE_TEST_URL" in run(sys.executable, "-m", "pytest", status=1)

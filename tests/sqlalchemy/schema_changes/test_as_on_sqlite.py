@@ -129,7 +129,7 @@ def test_a_new_column_has_its_own_check_and_a_named_one(site):
 
 
 @pytest.mark.parametrize("is_enum", [False, True])
-def test_copy_from_says_whether_a_check_belongs_to_an_enum(site, is_enum):
+def test_type_change_drops_a_check_only_if_copy_from_declares_an_enum(site, is_enum):
     site.script(STATES)
     if is_enum:
         parts = [sa.Column("a", sa.Enum("open", "done", create_constraint=True))]

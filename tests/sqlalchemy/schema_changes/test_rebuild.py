@@ -133,7 +133,7 @@ def test_a_failed_batch_in_an_autocommit_block_leaves_nothing(site):
     ]
 
 
-def test_a_collation_changes_only_if_it_is_named(site):
+def test_type_change_keeps_the_collation_unless_existing_type_names_it(site):
     site.script("CREATE TABLE t (b VARCHAR(5) COLLATE NOCASE)")
     site.batch(lambda batch: batch.alter_column("b", type_=sa.String(9)))
     assert "VARCHAR(9) COLLATE NOCASE" in site.sql()

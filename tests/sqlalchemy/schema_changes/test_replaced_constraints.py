@@ -118,7 +118,7 @@ def test_adding_a_column_that_already_exists_with_data_fails(site):
     "rest",
     ["INSERT INTO t VALUES ('x', 1)", "CREATE VIRTUAL TABLE words USING fts5 (b, content = t)"],
 )
-def test_an_int_key_stays_if_it_cannot_be_the_rowid(site, rest):
+def test_int_primary_key_is_unchanged_if_it_cannot_become_the_rowid(site, rest):
     site.script(f"CREATE TABLE t (id INT PRIMARY KEY, b NOT NULL); {rest}")
     site.batch(relax)
     assert "id INT PRIMARY KEY" in site.sql()

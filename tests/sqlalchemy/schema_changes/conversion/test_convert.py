@@ -309,7 +309,7 @@ def test_the_log_names_a_value_that_an_enum_lacks(site, caplog, value):
     assert read(site, sa.Text) == ["new", value]
 
 
-def test_an_enum_that_has_only_a_name_lacks_no_value(site, caplog):
+def test_enum_without_listed_values_logs_no_warning(site, caplog):
     fill(site, sa.Text, "old")
     alter(site, sa.Enum(name="state"))
     assert "cannot read" not in caplog.text
@@ -412,7 +412,7 @@ def test_each_change_of_one_batch_is_checked(site):
         site.batch(*changes)
 
 
-def test_an_offline_script_converts_or_fails(site):
+def test_offline_script_converts_valid_values_and_fails_on_invalid_ones(site):
     def change(batch):
         batch.alter_column("c", type_=sa.Integer)
 
