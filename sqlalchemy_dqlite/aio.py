@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
@@ -26,7 +27,9 @@ from .sqlite_compat import SqliteCompat
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
-    from sqlalchemy.engine.interfaces import DBAPIModule
+    from sqlalchemy.engine.interfaces import DBAPIConnection, DBAPICursor, DBAPIModule
+
+    from dqlite_dbapi.core.rows import Parameters
 
 
 class AdaptedCursor(AsyncAdapt_dbapi_cursor):
@@ -35,17 +38,21 @@ class AdaptedCursor(AsyncAdapt_dbapi_cursor):
     It fetches all rows when it executes a statement.
     """
 
+    _cursor: dqlite_dbapi.aio.AsyncCursor[Any]  # type: ignore[assignment]
+
     @property
     def connection(self) -> Any:
         """The driver's connection (PEP 249)."""
         return self._connection
 
-    def execute(self, operation: Any, parameters: Any = (), **options: Any) -> Any:
+    def execute(self, operation: str, parameters: Parameters | None = (), **options: Any) -> Any:
         """Run a statement; the options are those of the driver's `execute`."""
         return await_(self._run(operation, parameters, options))
 
-    async def _run(self, operation: Any, parameters: Any, options: Any) -> Any:
-        cursor: Any = self._cursor
+    async def _run(
+        self, operation: str, parameters: Parameters | None, options: Mapping[str, Any]
+    ) -> Any:
+        cursor = self._cursor
         async with execute_mutex(self):
             result = await cursor.execute(operation, parameters or (), **options)
             if not self.server_side and cursor.description:
@@ -62,9 +69,9 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
 
     _cursor_cls = AdaptedCursor
     _ss_cursor_cls = AdaptedStream
-    _connection: Any
+    _connection: dqlite_dbapi.aio.AsyncConnection[Any]  # type: ignore[assignment]
 
-    def execute(self, operation: Any, parameters: Any = (), **options: Any) -> Any:
+    def execute(self, operation: str, parameters: Parameters | None = (), **options: Any) -> Any:
         """Run a statement on a new cursor and return the cursor."""
         cursor: Any = self.cursor()
         cursor.execute(operation, parameters, **options)
@@ -133,7 +140,7 @@ class AdaptedModule(AsyncAdapt_dbapi_module):
 class StreamingContext(ExecutionContext):
     """Opens a streaming cursor for `stream()` and `yield_per`."""
 
-    def create_server_side_cursor(self) -> Any:
+    def create_server_side_cursor(self) -> DBAPICursor:
         """Return a cursor that receives rows while they are fetched."""
         return self._dbapi_connection.cursor(server_side=True)
 
@@ -158,15 +165,15 @@ class AsyncDqliteDialect(DqliteDialectBase):
         """Return the queue pool that waits without blocking the event loop."""
         return AsyncAdaptedQueuePool
 
-    def get_driver_connection(self, connection: Any) -> Any:
+    def get_driver_connection(self, connection: DBAPIConnection) -> Any:
         """Return the driver's `AsyncConnection`."""
         return connection.driver_connection
 
-    def do_terminate(self, dbapi_connection: Any) -> None:
+    def do_terminate(self, dbapi_connection: AdaptedConnection | Any) -> None:
         """Close the connection of a cancelled task, without waiting."""
         dbapi_connection.terminate()
 
-    def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
+    def _call_driver(self, function: str, driver: AdaptedConnection | Any, **options: Any) -> None:
         await_(getattr(dqlite_dbapi.aio, function)(driver.driver_connection, **options))
 
 

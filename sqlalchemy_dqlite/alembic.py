@@ -25,7 +25,9 @@ from .schema_changes.impl import SchemaImpl
 
 if TYPE_CHECKING:
     from alembic.ddl.impl import DefaultImpl
+    from alembic.operations.batch import BatchOperationsImpl
     from alembic.runtime.migration import MigrationContext
+    from sqlalchemy.engine import CursorResult
 
 _CHILD_TABLES = (
     "SELECT DISTINCT child.name"
@@ -58,7 +60,9 @@ class DqliteImpl(SchemaImpl):
         self._supervise()
         return self.connection
 
-    def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
+    def tracking(
+        self, table: str, options: BatchOperationsImpl | None
+    ) -> AbstractContextManager[None]:
         """Let the migration's `BatchTracker` follow a change of a table."""
         assert self.connection is not None  # noqa: S101 - offline runs do not get here
         supervisor = DriverConnection(self.connection).supervise()
@@ -119,7 +123,7 @@ class DqliteImpl(SchemaImpl):
             if driver.is_usable and self.dqlite_run is None:
                 driver.supervise_operations()
 
-    def _exec(self, *args: Any, **kwargs: Any) -> Any:
+    def _exec(self, *args: Any, **kwargs: Any) -> CursorResult[Any] | None:
         self._supervise()
         return super()._exec(*args, **kwargs)
 
@@ -140,7 +144,7 @@ def impl_class(registered: type[DefaultImpl] | None) -> type[DqliteImpl]:
     name = f"{registered.__module__}.{registered.__qualname__}"
     problem = f"the Alembic class {name} cannot be combined with dqlite's"
 
-    def init(self: Any, *args: Any, **kwargs: Any) -> None:
+    def init(self: DefaultImpl, *args: Any, **kwargs: Any) -> None:
         super(combined, self).__init__(*args, **kwargs)
         if "dqlite_run" not in vars(self):
             raise CommandError(f"{problem}: its __init__ has to call super().__init__")
@@ -170,7 +174,9 @@ def _wrap_migration_context() -> None:
     block = MigrationContext.autocommit_block
 
     @wraps(begin)
-    def begin_transaction(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+    def begin_transaction(
+        self: MigrationContext, *args: Any, **kwargs: Any
+    ) -> AbstractContextManager[object]:
         connection = _connection_to_migrate(self)
         if connection is None or _run_of(self) or internals.hooks_of(self)[0] is None:
             return begin(self, *args, **kwargs)
@@ -180,7 +186,7 @@ def _wrap_migration_context() -> None:
             return begin(self, *args, **kwargs)
 
     @wraps(migrate)
-    def run_migrations(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+    def run_migrations(self: MigrationContext, *args: Any, **kwargs: Any) -> None:
         connection = _connection_to_migrate(self)
         if connection is None:
             return migrate(self, *args, **kwargs)
@@ -193,13 +199,15 @@ def _wrap_migration_context() -> None:
             impl.dqlite_run = None
 
     @wraps(block)
-    def autocommit_block(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+    def autocommit_block(
+        self: MigrationContext, *args: Any, **kwargs: Any
+    ) -> AbstractContextManager[None]:
         run = _run_of(self)
         return run.autocommit_block(*args, **kwargs) if run else block(self, *args, **kwargs)
 
-    MigrationContext.begin_transaction = begin_transaction  # type: ignore[method-assign]
+    MigrationContext.begin_transaction = begin_transaction  # type: ignore[assignment]
     MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
-    MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign]
+    MigrationContext.autocommit_block = autocommit_block  # type: ignore[assignment]
 
 
 def _connection_to_migrate(context: MigrationContext) -> Connection | None:

@@ -11,7 +11,12 @@ import sys
 from collections.abc import Iterator
 from functools import cache, wraps
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from alembic.ddl.impl import DefaultImpl
+    from alembic.runtime.environment import EnvironmentContext
+    from sqlalchemy.engine import Dialect
 
 
 class _PluginModule(ModuleType):
@@ -42,17 +47,17 @@ def register() -> None:
 
 
 @cache
-def _wrap_configure(context: Any) -> None:
+def _wrap_configure(context: type[EnvironmentContext]) -> None:
     """Note an explicit `render_as_batch`: Alembic passes on its default just like the user's."""
     original = context.configure
 
     @wraps(original)
-    def configure(*args: Any, **kwargs: Any) -> Any:
+    def configure(*args: Any, **kwargs: Any) -> None:
         if "render_as_batch" in kwargs:
             kwargs.setdefault("dqlite_render_as_batch", kwargs["render_as_batch"])
         return original(*args, **kwargs)
 
-    context.configure = configure
+    context.configure = configure  # type: ignore[method-assign]
 
 
 @cache
@@ -68,7 +73,7 @@ def _extend_alembic() -> None:
         _refuse_dqlite(DefaultImpl)
 
 
-def _wrap_get_by_dialect(impl: Any) -> None:
+def _wrap_get_by_dialect(impl: type[DefaultImpl]) -> None:
     """Pass the class that Alembic chooses for a dqlite dialect through `impl_class`.
 
     Alembic's registry is not enough: it goes by the name of a dialect, which may be "sqlite", and
@@ -76,7 +81,9 @@ def _wrap_get_by_dialect(impl: Any) -> None:
     """
     original = impl.get_by_dialect
 
-    def get_by_dialect(cls: type, /, dialect: Any, *args: Any, **kwargs: Any) -> Any:
+    def get_by_dialect(
+        cls: type, /, dialect: Dialect, *args: Any, **kwargs: Any
+    ) -> type[DefaultImpl]:
         try:
             registered = original(dialect, *args, **kwargs)
         except KeyError:
@@ -90,20 +97,20 @@ def _wrap_get_by_dialect(impl: Any) -> None:
 
         return impl_class(registered)
 
-    impl.get_by_dialect = classmethod(get_by_dialect)
+    impl.get_by_dialect = classmethod(get_by_dialect)  # type: ignore[assignment]
 
 
-def _refuse_dqlite(impl: Any) -> None:
+def _refuse_dqlite(impl: type[DefaultImpl]) -> None:
     """Keep an Alembic that we cannot extend from treating dqlite as a SQLite file."""
     original = impl.__init__
 
     @wraps(original)
-    def init(self: object, /, dialect: object, *args: Any, **kwargs: Any) -> None:
+    def init(self: DefaultImpl, /, dialect: Dialect, *args: Any, **kwargs: Any) -> None:
         if getattr(dialect, "is_dqlite", False):
             _check_alembic()
         original(self, dialect, *args, **kwargs)
 
-    impl.__init__ = init
+    impl.__init__ = init  # type: ignore[assignment]
 
 
 def _check_alembic() -> None:

@@ -7,7 +7,7 @@ from collections import ChainMap
 from collections.abc import Callable
 from datetime import datetime, time, timezone
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from sqlalchemy import types
 from sqlalchemy.dialects import sqlite
@@ -16,6 +16,11 @@ from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from .warn import warn_once
 
+if TYPE_CHECKING:
+    from sqlalchemy.engine import Dialect
+
+    from .typing_aliases import DialectArg
+
 _Processor = Callable[[Any], Any]
 _JSON_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?")
 
@@ -23,7 +28,7 @@ _JSON_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?")
 class _DateTime(sqlite.DATETIME):
     """Stores UTC if the URL has `timezone=utc`; without that option, warns of a lost offset."""
 
-    def bind_processor(self, dialect: Any) -> Any:
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
         """Return the function that converts a datetime for storing."""
         store = self._formatter(dialect)
         if dialect.timezone == "utc":
@@ -36,14 +41,16 @@ class _DateTime(sqlite.DATETIME):
             return _with_offset_warning(dialect, store, "DateTime", hint)
         return store
 
-    def _formatter(self, dialect: Any) -> Any:
-        return super().bind_processor(dialect)
+    def _formatter(self, dialect: DialectArg) -> _Processor:
+        return cast("_Processor", super().bind_processor(dialect))
 
-    def result_processor(self, dialect: Any, coltype: object) -> Any:
+    def result_processor(self, dialect: DialectArg, coltype: object) -> _Processor:
         """Return the function that converts a stored text."""
         parse: Any = super().result_processor(dialect, coltype)
 
-        def parse_text(value: Any) -> Any:  # with `detect_types`, the driver has made a datetime
+        def parse_text(
+            value: object,
+        ) -> object:  # with `detect_types`, the driver has made a datetime
             return parse(value) if isinstance(value, str) else value
 
         read = parse_text if dialect.native_datetime else parse
@@ -55,14 +62,14 @@ class _DateTime(sqlite.DATETIME):
 class _Timestamp(_DateTime):
     """Leaves the format to the driver if the engine has `native_datetime`."""
 
-    def _formatter(self, dialect: Any) -> Any:
+    def _formatter(self, dialect: DialectArg) -> _Processor:
         return _unchanged if dialect.native_datetime else super()._formatter(dialect)
 
 
 class _Time(sqlite.TIME):
     """Warns of a lost offset."""
 
-    def bind_processor(self, dialect: Any) -> Any:
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
         """Return the function that converts a time for storing."""
         store: _Processor = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
         if not self.timezone or dialect.timezone == "naive":
@@ -77,23 +84,23 @@ class _Json(sqlite.JSON):
     In a column declared JSON, SQLite turns such a text into an integer or a float.
     """
 
-    def bind_processor(self, dialect: Any) -> Any:
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
         """Return the function that serializes a document; a long number becomes a BLOB."""
         serialize: Any = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
 
-        def process(value: Any) -> Any:
+        def process(value: object) -> object:
             text = serialize(value)
             return text.encode() if isinstance(text, str) and _is_rounded(text) else text
 
         return process
 
-    def result_processor(self, dialect: Any, coltype: Any) -> Any:
+    def result_processor(self, dialect: DialectArg, coltype: object) -> _Processor:
         """Return the function that parses a stored document."""
         parse: Any = super().result_processor(dialect, coltype)
         return lambda value: value if isinstance(value, int | float) else parse(value)
 
 
-def stored_type(type_: types.TypeEngine[Any], dialect: Any) -> types.TypeEngine[Any]:
+def stored_type(type_: types.TypeEngine[Any], dialect: Dialect) -> types.TypeEngine[Any]:
     """Return the type that stores the values of `type_`: its variant, or what it decorates."""
     impl = type_.dialect_impl(dialect)
     while isinstance(impl, types.TypeDecorator):
@@ -111,24 +118,24 @@ def _is_rounded(document: str) -> bool:
     return Decimal(repr(float(document))) != Decimal(document)
 
 
-def _unchanged(value: Any) -> Any:
+def _unchanged(value: object) -> object:
     return value
 
 
-def _naive_utc(value: Any) -> Any:
+def _naive_utc(value: object) -> Any:
     if isinstance(value, datetime) and value.utcoffset() is not None:
         return value.astimezone(timezone.utc).replace(tzinfo=None)
     return value
 
 
-def _aware_utc(value: Any) -> Any:
+def _aware_utc(value: object) -> object:
     return _naive_utc(value).replace(tzinfo=timezone.utc) if isinstance(value, datetime) else value
 
 
-def _with_offset_warning(dialect: Any, store: _Processor, kind: str, hint: str) -> _Processor:
+def _with_offset_warning(dialect: Dialect, store: _Processor, kind: str, hint: str) -> _Processor:
     """Make a bind processor warn when it drops a UTC offset other than zero."""
 
-    def process(value: Any) -> Any:
+    def process(value: object) -> object:
         if isinstance(value, datetime | time) and value.utcoffset():
             message = f"{kind}(timezone=True) drops the offset of {value} without converting it"
             warn_once(dialect, f"{message}. {hint}", topic="timezone", key=kind)

@@ -7,7 +7,8 @@ They report what SQLAlchemy's events do not: who has begun a transaction, and a 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Protocol
+from types import TracebackType
+from typing import Protocol
 
 from sqlalchemy import engine
 
@@ -53,7 +54,12 @@ class Transaction(engine.RootTransaction):
         self.migration = None
         super().close()
 
-    def __exit__(self, type_: Any, value: Any, traceback: Any) -> None:
+    def __exit__(
+        self,
+        type_: type[BaseException] | None,
+        value: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
         migration = self._take_migration()
         super().__exit__(type_, value, traceback)
         if migration is not None and type_ is not None:

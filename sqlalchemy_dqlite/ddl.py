@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Column, DefaultClause, ForeignKeyConstraint, Table, TextClause
 from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteTypeCompiler
@@ -19,6 +19,11 @@ from .column_types import stored_type
 from .postgresql_defaults import translate_default
 from .warn import warn_once
 
+if TYPE_CHECKING:
+    from sqlalchemy import types
+    from sqlalchemy.sql.visitors import Visitable
+    from sqlalchemy.types import TypeEngine
+
 _DQLITE_PREFIX, _SQLITE_PREFIX = "dqlite_", "sqlite_"
 _DEFAULT_SCHEMAS = {None, "main", "public"}
 _options_lock = threading.RLock()
@@ -28,30 +33,34 @@ _MISSING = object()
 class DqliteTypeCompiler(SQLiteTypeCompiler):
     """Declares types so that SQLite assigns automatic keys, and turns no value into a number."""
 
-    def process(self, type_: Any, **kw: Any) -> str:
+    def process(self, type_: TypeEngine[Any], **kw: Any) -> str:
         """Compile a type, and warn if its variant for SQLite is not used."""
         warn_of_variant(self.dialect, type_, kw.get("type_expression"))
         return super().process(type_, **kw)
 
-    def visit_UUID(self, type_: Any, **kw: Any) -> str:
+    def visit_UUID(self, type_: TypeEngine[Any], **kw: Any) -> str:
         """Return `CHAR(32)`, as for `Uuid`: the name UUID would give numeric affinity."""
         return "CHAR(32)"
 
-    def visit_BINARY(self, type_: Any, **kw: Any) -> str:
+    def visit_BINARY(self, type_: types.BINARY, **kw: Any) -> str:
         """Return `BINARY`, or `BLOB` in a CAST, which would otherwise yield a number."""
         return "BLOB" if _is_cast(kw) else super().visit_BINARY(type_, **kw)
 
-    def visit_VARBINARY(self, type_: Any, **kw: Any) -> str:
+    def visit_VARBINARY(self, type_: types.VARBINARY, **kw: Any) -> str:
         """Return `VARBINARY`, or `BLOB` in a CAST."""
         return "BLOB" if _is_cast(kw) else super().visit_VARBINARY(type_, **kw)
 
-    def visit_BIGINT(self, type_: Any, type_expression: Any = None, **kw: Any) -> str:
+    def visit_BIGINT(
+        self, type_: types.BigInteger, type_expression: object = None, **kw: Any
+    ) -> str:
         """Return `BIGINT`, or `INTEGER` for an automatic key; SQLite stores both in 64 bits."""
         if _is_automatic_key(type_expression):
             return self.visit_INTEGER(type_, **kw)
         return super().visit_BIGINT(type_, **kw)
 
-    def visit_SMALLINT(self, type_: Any, type_expression: Any = None, **kw: Any) -> str:
+    def visit_SMALLINT(
+        self, type_: types.SmallInteger, type_expression: object = None, **kw: Any
+    ) -> str:
         """Return `SMALLINT`, or `INTEGER` for an automatic key."""
         if _is_automatic_key(type_expression):
             return self.visit_INTEGER(type_, **kw)
@@ -61,7 +70,7 @@ class DqliteTypeCompiler(SQLiteTypeCompiler):
 class DqliteDDLCompiler(SQLiteDDLCompiler):
     """SQLite's DDL, which also accepts each option `sqlite_*` of a schema object as `dqlite_*`."""
 
-    def process(self, obj: Any, **kw: Any) -> str:
+    def process(self, obj: Visitable, **kw: Any) -> str:
         """Compile a DDL element, with the `dqlite_*` options of the table or index it creates."""
         if not isinstance(obj, DropTable | DropIndex | DropConstraint):
             for item in _objects_with_options(obj):
@@ -106,14 +115,14 @@ def _is_cast(options: dict[str, Any]) -> bool:
     return isinstance(options.get("type_expression"), TypeClause)
 
 
-def _is_automatic_key(column: Any) -> bool:
+def _is_automatic_key(column: object) -> bool:
     """Whether the database assigns a column's keys; SQLite does so only for INTEGER PRIMARY KEY."""
     if not isinstance(column, Column) or column.table is None or not column.primary_key:
         return False
     return column.table.autoincrement_column is column
 
 
-def _objects_with_options(obj: Any) -> Iterator[DialectKWArgs]:
+def _objects_with_options(obj: object) -> Iterator[DialectKWArgs]:
     """Yield the schema objects whose options affect how `obj` is compiled."""
     element = getattr(obj, "element", None)
     yield from (item for item in (obj, element) if isinstance(item, DialectKWArgs))
@@ -122,7 +131,7 @@ def _objects_with_options(obj: Any) -> Iterator[DialectKWArgs]:
 
 
 @contextmanager
-def _as_sqlite_options(obj: Any) -> Iterator[None]:
+def _as_sqlite_options(obj: object) -> Iterator[None]:
     """Copy `dqlite_*` options to `sqlite_*`, the only names that the inherited compiler reads.
 
     The copies are removed afterwards, so that the same metadata compiles unchanged for SQLite.

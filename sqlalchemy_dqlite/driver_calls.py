@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, ParamSpec, TypeVar, cast
 
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
@@ -13,8 +13,16 @@ from dqlite_dbapi import Error as DriverError
 
 from . import internals
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeIs
 
-def is_async_bind(bind: Any, feature: str, hint: str, *, engines: bool) -> bool:
+    from .typing_aliases import AsyncBind
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def is_async_bind(bind: object, feature: str, hint: str, *, engines: bool) -> TypeIs[AsyncBind]:
     """Whether `bind` is for asyncio; `ArgumentError` unless it is a connection, or an engine."""
     is_async = not isinstance(bind, Engine | Connection)
     classes: tuple[type, type] = (Connection, Engine)
@@ -34,13 +42,13 @@ def is_async_bind(bind: Any, feature: str, hint: str, *, engines: bool) -> bool:
 
 
 def call_driver(
-    connection: Connection, method: Callable[..., Any], *arguments: Any, **options: Any
-) -> Any:
+    connection: Connection, method: Callable[P, T], *arguments: P.args, **options: P.kwargs
+) -> T:
     """Call a method of the driver's connection, blocking or asyncio."""
     try:
         result = method(*arguments, **options)
         if connection.dialect.is_async:
-            return internals.await_(result)
+            return internals.await_(cast("Awaitable[T]", result))
     except DriverError as error:
         raise wrap_error(error) from error
     return result

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sqlalchemy import event
 from sqlalchemy.exc import MissingGreenlet
@@ -16,6 +16,8 @@ from .internals import await_
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
 
+    from dqlite_dbapi.options import Options
+
 
 class MemberHolds:
     """Keeps an engine's embedded members running, from the first connect until `dispose`."""
@@ -25,9 +27,9 @@ class MemberHolds:
         self._holds: dict[object, MemberHold] = {}
         self._listens = False
 
-    def on_connect(self, dbapi_connection: Any, _record: object) -> None:
+    def on_connect(self, dbapi_connection: object, _record: object) -> None:
         """Hold the member of a new connection; `connect_args` or `creator` may have named it."""
-        options = getattr(dbapi_connection, "options", None)
+        options: Options | None = getattr(dbapi_connection, "options", None)
         if options is None or options.dir is None or (engine := self._engine()) is None:
             return
         hold = MemberHold(options)

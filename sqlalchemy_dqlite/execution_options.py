@@ -6,15 +6,21 @@ SQLAlchemy calls them characteristics, and resets them when the connection retur
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from sqlalchemy.engine.characteristics import ConnectionCharacteristic, IsolationLevelCharacteristic
 from sqlalchemy.exc import ArgumentError
 
 import dqlite_dbapi
 from dqlite_dbapi.options import BEGIN_MODES, CONSISTENCIES
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine.interfaces import DBAPIConnection
+
+    from .typing_aliases import DialectArg, Driver, DriverArg
 
 #: Default time, in seconds, to find out whether a COMMIT was applied whose answer was lost.
 _OUTCOME_TIMEOUT = 60.0
@@ -44,7 +50,7 @@ class TransactionSettings:
     #: The driver's number of the last transaction that a SAVEPOINT has begun.
     begun_by_savepoint: int | None = None
 
-    def send_read_only(self, dbapi_connection: Any) -> None:
+    def send_read_only(self, dbapi_connection: Driver) -> None:
         """Have the server refuse writes, or allow them again, if that has changed."""
         if self.query_only is not self.read_only:
             dbapi_connection.execute(f"PRAGMA query_only = {self.read_only:d}").close()
@@ -54,7 +60,9 @@ class TransactionSettings:
 class _Option(ConnectionCharacteristic):
     transactional: ClassVar[bool] = True
 
-    def get_characteristic(self, dialect: Any, dbapi_conn: Any) -> Any:
+    def get_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection
+    ) -> TransactionSettings:
         """Return all settings of the connection. SQLAlchemy requires but never calls this."""
         return dialect.transaction_settings(dbapi_conn)
 
@@ -62,12 +70,14 @@ class _Option(ConnectionCharacteristic):
 class ChosenIsolationLevel(IsolationLevelCharacteristic):
     """`isolation_level`: also notes the program's choice, to tell it from the default."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Set the level."""
         super().set_characteristic(dialect, dbapi_conn, value)
         dialect.transaction_settings(dbapi_conn).chosen_level = value
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DBAPIConnection) -> None:
         """Restore the engine's level."""
         dialect.transaction_settings(dbapi_conn).chosen_level = None
         super().reset_characteristic(dialect, dbapi_conn)
@@ -76,7 +86,9 @@ class ChosenIsolationLevel(IsolationLevelCharacteristic):
 class BeginMode(_Option):
     """`dqlite_begin`: send BEGIN at once, in one of the modes of the driver's `begin`."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Set the mode for the next transaction; nothing is sent now."""
         if value not in BEGIN_MODES:
             raise ArgumentError(
@@ -84,7 +96,7 @@ class BeginMode(_Option):
             )
         dialect.transaction_settings(dbapi_conn).begin_mode = value
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DBAPIConnection) -> None:
         """Let the driver begin transactions before the first write again."""
         dialect.transaction_settings(dbapi_conn).begin_mode = None
 
@@ -92,13 +104,15 @@ class BeginMode(_Option):
 class ReadOnly(_Option):
     """`dqlite_read_only`: all reads of a transaction see one state, and writes are refused."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Set this for the next transaction; nothing is sent now."""
         if not isinstance(value, bool):
             raise ArgumentError(f"dqlite_read_only is {value!r}; it must be True or False")
         dialect.transaction_settings(dbapi_conn).read_only = value
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DriverArg) -> None:
         """Allow writes again: now or, if the leader is lost, with the next transaction."""
         settings = dialect.transaction_settings(dbapi_conn)
         settings.read_only = False
@@ -110,7 +124,9 @@ class ReadOnly(_Option):
 class ExactlyOnce(_Option):
     """`dqlite_exactly_once`: store a token that reveals the outcome of a lost COMMIT."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Accept True, False, or the seconds to wait for the outcome; nothing is sent now."""
         is_number = isinstance(value, int | float) and value >= 0
         if not is_number:
@@ -120,7 +136,7 @@ class ExactlyOnce(_Option):
         timeout = _OUTCOME_TIMEOUT if value is True else float(value)
         dialect.transaction_settings(dbapi_conn).settle_timeout = timeout or None
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DBAPIConnection) -> None:
         """Run transactions without tokens again."""
         dialect.transaction_settings(dbapi_conn).settle_timeout = None
 
@@ -128,13 +144,15 @@ class ExactlyOnce(_Option):
 class KeepTokens(_Option):
     """`dqlite_keep_tokens`: for how long the tokens of `dqlite_exactly_once` are kept."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Accept seconds; nothing is sent now."""
         if not (isinstance(value, int | float) and value > 0):
             raise ArgumentError(f"dqlite_keep_tokens is {value!r}; it must be more than 0 seconds")
         dialect.transaction_settings(dbapi_conn).keep_tokens = float(value)
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DBAPIConnection) -> None:
         """Keep tokens for the default time again."""
         dialect.transaction_settings(dbapi_conn).keep_tokens = _KEEP_TOKENS
 
@@ -142,14 +160,16 @@ class KeepTokens(_Option):
 class OrderedKeys(_Option):
     """`dqlite_ordered_keys` is refused: ignoring it could make a running balance wrong."""
 
-    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+    def set_characteristic(
+        self, dialect: DialectArg, dbapi_conn: DBAPIConnection, value: Any
+    ) -> None:
         """Raise `ArgumentError`."""
         raise ArgumentError(
             "dqlite_ordered_keys is not an execution option; give ordered_keys in the URL or in"
             " connect_args, and use an engine for each setting"
         )
 
-    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+    def reset_characteristic(self, dialect: DialectArg, dbapi_conn: DBAPIConnection) -> None:
         """Do nothing, since it was never set."""
 
 
@@ -163,7 +183,7 @@ CHARACTERISTICS: dict[str, ConnectionCharacteristic] = {
 }
 
 
-def read_consistency(options: Any) -> tuple[str, float | None] | None:
+def read_consistency(options: Mapping[str, Any]) -> tuple[str, float | None] | None:
     """Consistency and staleness that a statement's execution options ask for.
 
     None means the connection's own. `dqlite_staleness` (seconds) without `dqlite_consistency` means

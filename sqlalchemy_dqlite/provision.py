@@ -7,9 +7,9 @@ on to SQLite's own hook.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy.dialects.sqlite.provision  # noqa: F401 - registers SQLite's own hooks
 from sqlalchemy import create_engine, event
@@ -19,6 +19,13 @@ from sqlalchemy.testing import provision
 
 from . import internals
 
+if TYPE_CHECKING:
+    from sqlalchemy import QueuePool
+    from sqlalchemy.pool import ConnectionPoolEntry
+    from sqlalchemy.testing.config import Config
+
+    from .typing_aliases import Driver
+
 _DQLITE, _SQLITE = "dqlite", "sqlite"
 _OBJECTS = (
     "SELECT name, type FROM sqlite_master WHERE type IN ('table', 'view')"
@@ -26,17 +33,17 @@ _OBJECTS = (
 )
 
 
-def _for_dqlite(hook: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def _for_dqlite(hook: provision.register) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Register a function for `hook` under both names; on real SQLite the previous one runs."""
 
     def register(function: Callable[..., Any]) -> Callable[..., Any]:
         previous = hook.fns.get(_SQLITE, hook.fns["*"])
 
-        def dispatch(target: Any, *args: Any, **options: Any) -> Any:
+        def dispatch(target: object, *args: Any, **options: Any) -> Any:
             handler = function if _is_dqlite(target) else previous
             return handler(target, *args, **options)
 
-        hook.for_db(_DQLITE, _SQLITE)(dispatch)
+        hook.for_db(_DQLITE, _SQLITE)(dispatch)  # type: ignore[no-untyped-call]
         return function
 
     return register
@@ -68,12 +75,12 @@ def follower_url_from_main(url: URL | str, ident: str) -> URL:
 
 
 @_for_dqlite(provision.create_db)
-def create_db(config: Any, engine: Any, ident: str) -> None:
+def create_db(config: Config, engine: Engine, ident: str) -> None:
     """Do nothing: the first write creates a database."""
 
 
 @_for_dqlite(provision.drop_db)
-def drop_db(config: Any, engine: Any, ident: str) -> None:
+def drop_db(config: Config, engine: Engine, ident: str) -> None:
     """Empty the database of one process."""
     follower = create_engine(engine.url.set(drivername=_DQLITE, database=ident))
     empty(follower)
@@ -81,38 +88,40 @@ def drop_db(config: Any, engine: Any, ident: str) -> None:
 
 
 @_for_dqlite(provision.run_reap_dbs)
-def run_reap_dbs(url: Any, idents: Any) -> None:
+def run_reap_dbs(url: URL, idents: Iterable[str]) -> None:
     """Do nothing: the tests leave no files behind."""
 
 
 @_for_dqlite(provision.post_configure_engine)
-def post_configure_engine(url: Any, engine: Any, follower_ident: str | None) -> None:
+def post_configure_engine(url: URL, engine: Engine, follower_ident: str | None) -> None:
     """Give each connection a temporary schema `test_schema`.
 
     On SQLite that schema is a file, which all connections share. So the pool is replaced by one
     that hands out the connection used last, which makes successive tests see the same schema.
     """
-    engine.pool = internals.lifo_copy(engine.pool)
+    engine.pool = internals.lifo_copy(cast("QueuePool", engine.pool))
 
     @event.listens_for(engine, "connect")
-    def attach(dbapi_connection: Any, record: Any) -> None:
+    def attach(dbapi_connection: Driver, record: ConnectionPoolEntry) -> None:
         dbapi_connection.execute("ATTACH '' AS test_schema").close()
 
 
 @_for_dqlite(provision.post_configure_testing_engine)
-def post_configure_testing_engine(url: Any, engine: Any, options: Any, scope: Any) -> None:
+def post_configure_testing_engine(
+    url: URL, engine: Engine, options: Mapping[str, object], scope: str
+) -> None:
     """Do nothing; SQLite's own hook works around pysqlite, which dqlite does not use."""
 
 
 @_for_dqlite(provision.stop_test_class_outside_fixtures)
-def stop_test_class_outside_fixtures(config: Any, engine: Any, cls: Any) -> None:
+def stop_test_class_outside_fixtures(config: Config, engine: Engine, cls: type) -> None:
     """Remove the tables that a class of tests left; SQLite's own hook removes the file."""
     empty(engine)
     engine.dispose()
 
 
 @_for_dqlite(provision.temp_table_keyword_args)
-def temp_table_keyword_args(config: Any, engine: Any) -> dict[str, list[str]]:
+def temp_table_keyword_args(config: Config, engine: Engine) -> dict[str, list[str]]:
     """Return the keywords that make a `Table` temporary."""
     return {"prefixes": ["TEMPORARY"]}
 
@@ -121,7 +130,7 @@ provision.upsert.for_db(_DQLITE)(provision.upsert.fns[_SQLITE])
 
 
 @_for_dqlite(provision.drop_all_schema_objects_pre_tables)
-def drop_all_schema_objects_pre_tables(config: Any, engine: Any) -> None:
+def drop_all_schema_objects_pre_tables(config: Config, engine: Engine) -> None:
     """Empty the database before the first test."""
     empty(engine)
 
@@ -131,7 +140,7 @@ def empty(engine: Engine) -> None:
     quote = engine.dialect.identifier_preparer.quote
     # Not through SQLAlchemy, where a test's engine may begin a transaction before the PRAGMA.
     with closing(engine.raw_connection()) as pooled:
-        run: Any = pooled.dbapi_connection.execute  # type: ignore[union-attr]
+        run: Callable[[str], Any] = cast("Driver", pooled.dbapi_connection).execute
         enforced = run("PRAGMA foreign_keys").fetchone()[0]
         run("PRAGMA foreign_keys = 0")
         for name, kind in run(_OBJECTS).fetchall():

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
@@ -23,11 +23,13 @@ from .active_migrations import ActiveRun, run_on_database_of, see_commit
 if TYPE_CHECKING:
     from sqlalchemy.pool import ConnectionPoolEntry
 
+    from .typing_aliases import Driver
+
 #: How SQLite reports a table or a column that another connection has yet to commit.
 MISSING_SCHEMA = ("no such ", "has no column named")
 
 
-def note_raw_connection(driver: Any, entry: ConnectionPoolEntry, _: object) -> None:
+def note_raw_connection(driver: Driver, entry: ConnectionPoolEntry, _: object) -> None:
     """Supervise a revision's `raw_connection()` until it is returned: a listener for `checkout`."""
     run = run_on_database_of(driver)
     if run is None or driver.executor.supervisor is not None or internals.is_in_connect():

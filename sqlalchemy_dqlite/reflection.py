@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
@@ -17,6 +17,9 @@ from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.virtual_tables import TableKinds
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine.interfaces import ReflectedColumn
 
 _MAX_SCANS = 20  #: scans of sqlite_master, after which its rowids are cached
 _CACHE_KEY = "dqlite rows of sqlite_master"  #: key in `Connection.info`
@@ -40,9 +43,9 @@ class DqliteReflection(SQLiteDialect):
     @reflection.cache
     def get_columns(
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
-    ) -> Any:
+    ) -> list[ReflectedColumn]:
         """List columns, each computed one with exactly its expression."""
-        columns = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        columns: list[ReflectedColumn] = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
         computed = {each["name"]: each["computed"] for each in columns if "computed" in each}
         if computed:
             sql = self._get_table_sql(connection, table_name, schema=schema, **kw)

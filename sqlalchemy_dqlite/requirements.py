@@ -7,10 +7,13 @@ tree it extends `test/requirements.py`, elsewhere the suite's defaults.
 from __future__ import annotations
 
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy.testing import exclusions
 from sqlalchemy.testing.requirements import SuiteRequirements
+
+if TYPE_CHECKING:
+    from sqlalchemy.testing.config import Config
 
 _SQLITE = "sqlite"
 
@@ -27,7 +30,7 @@ def _treat_dqlite_as_sqlite() -> None:
     """Make the suites' conditions for SQLite, or for its usual drivers, apply to dqlite as well."""
     original: Any = exclusions.SpecPredicate.__call__
 
-    def call(self: Any, config: Any) -> bool:
+    def call(self: exclusions.SpecPredicate, config: Config | None) -> bool:
         backend, _, driver = self.db.partition("+")
         dialect: Any = config.db.dialect if config is not None else None
         if backend not in ("", _SQLITE) or not getattr(dialect, "is_dqlite", False):
@@ -47,6 +50,6 @@ _treat_dqlite_as_sqlite()
 class Requirements(_base_class()):  # type: ignore[misc]
     """SQLite's requirements, which apply to dqlite too."""
 
-    def get_order_by_collation(self, config: Any) -> str:
+    def get_order_by_collation(self, config: Config) -> str:
         """Return a collation of SQLite's; the inherited method looks it up by dialect name."""
         return "NOCASE"

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     )
     from typing_extensions import Unpack
 
+    from .typing_aliases import AsyncBind, Bind
+
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)
 A = TypeVar("A", bound="AsyncSession")
@@ -125,7 +127,7 @@ def run_transaction(
     **options: Unpack[RetryOptions],
 ) -> Awaitable[T]: ...
 def run_transaction(
-    target: Any, function: Callable[[Any], Any], **options: Unpack[RetryOptions]
+    target: object, function: Callable[[Any], Any], **options: Unpack[RetryOptions]
 ) -> Any:
     """Run `function` in a transaction, commit it and return the function's result.
 
@@ -171,8 +173,8 @@ def run_transaction(
     raise ArgumentError(f"{target!r} is neither an engine nor a connection or a sessionmaker")
 
 
-def _run(target: Any, function: Callable[[Any], T], state: RetryState) -> T:
-    run = _with_session if isinstance(target, sessionmaker) else _with_connection
+def _run(target: Bind | sessionmaker[Any], function: Callable[[Any], T], state: RetryState) -> T:
+    run: Callable[..., T] = _with_session if isinstance(target, sessionmaker) else _with_connection
     while True:
         attempt = state.attempt()
         try:
@@ -227,10 +229,16 @@ def _require_intact(session: Session) -> None:
 # -- the same for asyncio
 
 
-async def _run_async(target: Any, function: Callable[[Any], Awaitable[T]], state: RetryState) -> T:
+async def _run_async(
+    target: AsyncBind | async_sessionmaker[Any],
+    function: Callable[[Any], Awaitable[T]],
+    state: RetryState,
+) -> T:
     from asyncio import sleep
 
-    run = _with_async_connection if hasattr(target, "sync_engine") else _with_async_session
+    run: Callable[..., Awaitable[T]] = (
+        _with_async_connection if hasattr(target, "sync_engine") else _with_async_session
+    )
     while True:
         attempt = state.attempt()
         try:

@@ -47,6 +47,7 @@ BACK_IMPORTS = {
     ("dqlite_dbapi.core.statement_hooks", "dqlite_dbapi.core.executor"),
     ("dqlite_dbapi.core.transaction", "dqlite_dbapi.core.retry"),
     ("sqlalchemy_dqlite.schema_changes.batch", "sqlalchemy_dqlite.schema_changes.impl"),
+    ("sqlalchemy_dqlite.typing_aliases", "sqlalchemy_dqlite.base"),
     # Support for Alembic is loaded only when it is used.
     ("sqlalchemy_dqlite.alembic_plugin", "sqlalchemy_dqlite.alembic"),
 }

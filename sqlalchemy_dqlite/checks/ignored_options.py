@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Numeric, Sequence, String, Table
 from sqlalchemy.engine import Dialect
 
 from .. import internals
 from ..warn import warn_once
+
+if TYPE_CHECKING:
+    from sqlalchemy import Index
+    from sqlalchemy.schema import ColumnCollectionConstraint
+    from sqlalchemy.sql.base import DialectKWArgs
+    from sqlalchemy.types import TypeEngine
 
 _OWN = ("dqlite", "sqlite")
 #: Options that change which rows a table accepts or keeps, each with what to write instead.
@@ -27,7 +33,7 @@ _TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "scale", "create_con
 _DEFAULT_HINT = "SQLite has no such option. Remove it, unless another database needs it"
 
 
-def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -> None:
+def warn_of_options(dialect: Dialect, item: DialectKWArgs, *, in_revision: bool = False) -> None:
     """Warn of other dialects' keywords on a table, column, index or constraint.
 
     A keyword that changes the rules gets a warning for each object, any other one for each engine.
@@ -47,7 +53,7 @@ def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -
 
 def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) -> None:
     """Warn of a `Sequence` or `Identity`, unless SQLite numbers the column in the same way."""
-    seq: Any = column.default if isinstance(column.default, Sequence) else column.identity
+    seq = column.default if isinstance(column.default, Sequence) else column.identity
     if seq is None or getattr(seq, "optional", False):
         return
     if not is_automatic or {seq.start, seq.increment} - {None, 1}:
@@ -58,7 +64,7 @@ def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) 
         )
 
 
-def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
+def warn_of_variant(dialect: Dialect, kind: TypeEngine[Any], column: object = None) -> None:
     """Warn of a variant for SQLite that the dialect ignores, if that makes a difference."""
     variants = internals.variants_of(kind)
     unused = None if dialect.name in variants else variants.get("sqlite")
@@ -73,7 +79,7 @@ def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
     warn_once(dialect, message, key=call + where, covers=call)
 
 
-def _are_equivalent(dialect: Dialect, *kinds: Any) -> bool:
+def _are_equivalent(dialect: Dialect, *kinds: TypeEngine[Any]) -> bool:
     """Whether these types are SQLAlchemy's, work here, and differ only in an ignored size."""
     settings = {tuple(getattr(kind, name, None) for name in _TYPE_SETTINGS) for kind in kinds}
     return (
@@ -84,12 +90,12 @@ def _are_equivalent(dialect: Dialect, *kinds: Any) -> bool:
     )
 
 
-def _is_set(value: Any) -> bool:
+def _is_set(value: object) -> bool:
     """Whether an option says anything; autogenerate writes `postgresql_include=[]` and the like."""
     return bool(value) if isinstance(value, bool | str | list | tuple | dict) else value is not None
 
 
-def _label(item: Any) -> str:
+def _label(item: Table | Index | ColumnCollectionConstraint | Any) -> str:
     if isinstance(item, Table):
         return f"table {item.name}"
     name = item.name if isinstance(item.name, str) else None

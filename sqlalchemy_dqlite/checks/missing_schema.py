@@ -7,7 +7,7 @@ names something that does not exist.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Table
 from sqlalchemy.schema import Index
@@ -15,11 +15,14 @@ from sqlalchemy.sql import visitors
 
 from dqlite_dbapi import Error, NotSupportedError
 
+if TYPE_CHECKING:
+    from ..typing_aliases import Context, DriverArg
+
 _SQLITE_ERROR = 1
-_BUILT_IN = (None, "main", "temp")
+_BUILT_IN = ("main", "temp")
 
 
-def raise_if_schema_is_missing(error: Error, context: Any) -> None:
+def raise_if_schema_is_missing(error: Error, context: Context | None) -> None:
     """Raise `NotSupportedError` if the failed statement names a schema that does not exist."""
     if context is None or error.code is None or error.code & 0xFF != _SQLITE_ERROR:
         return
@@ -28,7 +31,7 @@ def raise_if_schema_is_missing(error: Error, context: Any) -> None:
         return
     connection = context.root_connection
     named = {connection.schema_for_object(table) for table in _tables(compiled.statement)}
-    attached = named.difference(_BUILT_IN)
+    attached = {name for name in named if name is not None and name not in _BUILT_IN}
     missing = attached and attached - _schemas(connection.connection.dbapi_connection)
     if missing:
         raise NotSupportedError(
@@ -41,7 +44,7 @@ def raise_if_schema_is_missing(error: Error, context: Any) -> None:
         ) from error
 
 
-def _schemas(dbapi_connection: Any) -> set[str]:
+def _schemas(dbapi_connection: DriverArg) -> set[str]:
     """Names of a connection's schemas, with temporary ones made by `ATTACH '' AS name`."""
     cursor = dbapi_connection.execute("PRAGMA database_list")
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, MutableMapping
 from contextlib import closing
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import BinaryExpression, BindParameter, Case, Uuid, exc
@@ -20,12 +20,18 @@ from dqlite_dbapi import DataError
 from ..column_types import stored_type
 from ..internals import written_table
 
+if TYPE_CHECKING:
+    from sqlalchemy import ClauseElement
+    from sqlalchemy.sql.compiler import SQLCompiler
+
+    from ..typing_aliases import Context
+
 _NUMBER = re.compile(r"\d+([eE]\d+)?")
 _DECLARED_UUID = "SELECT name FROM pragma_table_info(?) WHERE upper(type) = 'UUID'"
-_parameters: MutableMapping[Any, dict[str, str | None]] = WeakKeyDictionary()
+_parameters: MutableMapping[SQLCompiler, dict[str, str | None]] = WeakKeyDictionary()
 
 
-def refuse_lost_uuids(context: Any) -> None:
+def refuse_lost_uuids(context: Context) -> None:
     """Raise `DataError` if an INSERT or UPDATE would store a UUID as a number.
 
     Only a UUID that looks like a number, one random one in 700,000, costs a query.
@@ -55,7 +61,7 @@ def refuse_lost_uuids(context: Any) -> None:
             raise exc.DataError(context.statement, None, error)
 
 
-def _uuid_parameters(compiled: Any) -> dict[str, str | None]:
+def _uuid_parameters(compiled: SQLCompiler) -> dict[str, str | None]:
     """The parameters that a statement stores as UUIDs, each with its column if that is known."""
     uuids = {
         name: parameter.key
@@ -79,7 +85,7 @@ def _uuid_parameters(compiled: Any) -> dict[str, str | None]:
     }
 
 
-def _conditions(statement: Any) -> Iterator[Any]:
+def _conditions(statement: ClauseElement | None) -> Iterator[Any]:
     """Yield the parts of a statement whose UUIDs are only compared, also in its subqueries."""
     for part in visitors.iterate(statement):
         yield getattr(part, "whereclause", None)

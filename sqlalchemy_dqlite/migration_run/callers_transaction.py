@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from sqlalchemy import event
@@ -129,7 +129,7 @@ def block(
             log.warning("autocommit_block() has to commit the transaction of env.py or its caller")
             stack.enter_context(autocommit)
 
-    def on_statement(_: object, __: object, sql: str, *___: Any) -> None:
+    def on_statement(_: object, __: object, sql: str, *___: object) -> None:
         if run.commit_for_block is not None and needs_commit(sql):
             commit()
 

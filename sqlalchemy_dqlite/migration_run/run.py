@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from alembic.util import CommandError
 from sqlalchemy import engine, event, select
@@ -34,6 +34,8 @@ from .stored_dry_run import FinishedRun
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext, RevisionStep
     from sqlalchemy.engine import Connection
+
+T = TypeVar("T")
 
 _LOCK_TIMEOUT = 600.0
 _IMPL_MODULE = "sqlalchemy_dqlite.alembic"
@@ -175,7 +177,7 @@ class Run:
         except Error as error:
             raise DBAPIError.instance(None, None, error, Error) from error
 
-    def _run(self, steps: Steps[Any]) -> Any:
+    def _run(self, steps: Steps[T]) -> T:
         self._require_same_connection()
         return self._driver.run_steps(self._supervisor.with_hints(steps))
 
@@ -211,7 +213,10 @@ class Run:
         return bool(first)
 
     def _each_step(
-        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...], *args: Any
+        self,
+        plan: Callable[..., Iterable[RevisionStep]],
+        heads: tuple[str, ...],
+        *args: MigrationContext,
     ) -> Iterator[RevisionStep]:
         """Yield the steps from `heads` on, which Alembic has read under the write lock."""
         if self._lock is not None and heads:
@@ -232,7 +237,7 @@ class Run:
         each = context.opts.get("transaction_per_migration") or not context.impl.transactional_ddl
         return bool(each) and not self._is_external
 
-    def _after_revision(self, **_: Any) -> None:
+    def _after_revision(self, **_: object) -> None:
         with self._wrapped_errors():
             self._run(self._supervisor.end_revision())
         if self._commits_each and self._dependents is not None:
@@ -306,7 +311,7 @@ class Run:
 
         `completes`: commit them then, even if the program that has passed its connection could.
         """
-        environment: Any = self._context.environment_context
+        environment = self._context.environment_context
         supervisor, progress = self._supervisor, self._supervisor.progress
         if environment is None or not progress.pending:
             return

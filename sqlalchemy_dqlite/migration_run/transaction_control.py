@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 from alembic.util import CommandError
 
@@ -43,6 +43,8 @@ from .committed_revisions import FirstCommit, Progress, Uncommitted
 from .foreign_key_check import OrphanCheck
 from .foreign_keys import ForeignKeyGuard
 from .lock import NAME, MigrationLock
+
+T = TypeVar("T")
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
@@ -341,7 +343,7 @@ class MigrationSupervisor:
             self._next_log = time.monotonic() + _LOG_INTERVAL
             log.info("committing: %s", commit.describe())
 
-    def with_hints(self, steps: Steps[Any]) -> Steps[Any]:
+    def with_hints(self, steps: Steps[T]) -> Steps[T]:
         """Run `steps`. If the connection is lost, add a hint that says what is committed."""
         try:
             return (yield from steps)

@@ -62,7 +62,7 @@ def default_values(
     return values
 
 
-def _literal_sql(dialect: Dialect, expression: Any) -> str:
+def _literal_sql(dialect: Dialect, expression: sa.ClauseElement) -> str:
     element = expression.self_group()
     return str(element.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
 
@@ -107,7 +107,7 @@ def remove_readded(
         table.columns.remove(column)
 
 
-def drop_unnamed_checks(change: Change, reflect_args: Sequence[Any]) -> None:
+def drop_unnamed_checks(change: Change, reflect_args: Sequence[object]) -> None:
     """Drop the stored CHECKs without a name, as Alembic does, unless `reflect_args` states some."""
     if any(isinstance(each, sa.CheckConstraint) for each in reflect_args):
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy as sa
 from alembic.util import CommandError
@@ -150,7 +150,7 @@ class Change:
         # Alembic sends no operation for a key that it expects in the column's definition.
         keys = [key.constraint for key in item.foreign_keys]
         if options.get("inline_references") and len(keys) == 1:
-            self._add_constraint(keys[0], {})
+            self._add_constraint(cast("sa.Constraint", keys[0]), {})
 
     def _insert_column(self, column: Column, before: str | None, after: str | None) -> None:
         columns = self.table.columns
@@ -182,7 +182,7 @@ class Change:
         columns = self.table.columns
         self.table.columns = internals.sort_topologically(pairs, columns)
 
-    def _drop_column(self, slot: Slot, item: Any, options: dict[str, Any]) -> None:
+    def _drop_column(self, slot: Slot, item: object, options: dict[str, Any]) -> None:
         """Wait for the end of the batch: a later operation may drop a constraint of the column."""
 
     def _alter_column(self, slot: Slot, name: str, options: dict[str, Any]) -> None:
@@ -226,7 +226,11 @@ class Change:
             column.type = new.type
 
     def _drop_checks_of_type(
-        self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
+        self,
+        column: Column,
+        kind: TypeEngine[Any],
+        existing: TypeEngine[Any] | type[TypeEngine[Any]] | None,
+        is_changed: bool,
     ) -> None:
         """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
         copy = self._options.copy_from if self._options else None
@@ -245,12 +249,12 @@ class Change:
 
     # -- constraints
 
-    def _add_constraint(self, item: Any, options: dict[str, Any]) -> None:
+    def _add_constraint(self, item: sa.Constraint, options: dict[str, Any]) -> None:
         clause = compile_constraint(self._dialect, item)
         if clause is not None and not self._is_of_skipped_column(item):
             self.add(clause, uses_old_names=internals.is_type_bound(item))
 
-    def _is_of_skipped_column(self, item: Any) -> bool:
+    def _is_of_skipped_column(self, item: sa.Constraint | sa.Index) -> bool:
         """Whether a constraint or index comes with a column that `if_not_exists` has left out."""
         return any(
             operation.method == "add_column"
@@ -272,13 +276,13 @@ class Change:
         self.added.append(clause)
         return clause
 
-    def _drop_constraint(self, item: Any, options: dict[str, Any]) -> None:
+    def _drop_constraint(self, item: sa.Constraint, options: dict[str, Any]) -> None:
         if internals.is_type_bound(item):  # of a column's former type; the table may not have it
             self._drop_matching_check(compile_constraint(self._dialect, item))
             return
         if not item.name:
             raise ValueError("Constraint must have a name")
-        name = fold(item.name)
+        name = fold(cast("str", item.name))
         clauses = [clause for clause, _ in self.table.clauses()]
         hits = [clause for clause in clauses if fold(clause.name or "") == name]
         for names in (self._aliases, self._other_names):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -31,7 +31,10 @@ from .catalog import Catalog
 from .constraint_names import default_name
 
 if TYPE_CHECKING:
-    from sqlalchemy import Column, UniqueConstraint
+    from alembic.autogenerate.api import AutogenContext
+    from alembic.operations.ops import MigrateOperation, MigrationScript, OpContainer
+    from alembic.runtime.migration import MigrationContext
+    from sqlalchemy import Column, Table, UniqueConstraint
 
 _log = get_logger("alembic.autogenerate.dqlite")
 
@@ -56,7 +59,7 @@ def _register_renderer() -> None:
     from alembic.autogenerate import renderers
 
     @renderers.dispatch_for(_BatchWithConvention)
-    def render(context: Any, batch: _BatchWithConvention) -> list[str]:
+    def render(context: AutogenContext, batch: _BatchWithConvention) -> list[str]:
         lines: list[str] = renderers.dispatch(ModifyTableOps)(context, batch)
         end = ") as batch_op:"
         if lines and lines[0].endswith(end):
@@ -70,7 +73,7 @@ class AutogenerateImpl(SQLiteImpl):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._kinds: dict[str | None, TableKinds] = {}
-        self._unique_names: set[Any] = set()  # given to constraints that are stored without one
+        self._unique_names: set[str] = set()  # given to constraints that are stored without one
         options = self.context_opts
         # Batches also run on plain SQLite. For env.py, `alembic_plugin` notes another choice.
         default = options.get("script") is not None or options.get("render_as_batch", True)
@@ -83,7 +86,7 @@ class AutogenerateImpl(SQLiteImpl):
     def _name_filter(self, user_hook: Callable[..., bool] | None) -> Callable[..., bool]:
         """Wrap the user's `include_name`, to ignore this package's own tables and virtual ones."""
 
-        def include(name: str | None, kind: str, parents: Any) -> bool:
+        def include(name: str | None, kind: str, parents: Mapping[str, str | None]) -> bool:
             if kind == "schema":  # a comparison begins
                 self._kinds.pop(name, None)
             is_table = kind == "table" and name is not None
@@ -99,7 +102,9 @@ class AutogenerateImpl(SQLiteImpl):
         A table that may hold the data of one is never dropped.
         """
 
-        def include(item: Any, name: str | None, kind: str, reflected: bool, other: Any) -> bool:
+        def include(
+            item: Table | Any, name: str | None, kind: str, reflected: bool, other: object
+        ) -> bool:
             if kind == "table" and self._is_virtual(name, item.schema):
                 return False
             if user_hook is not None and not user_hook(item, name, kind, reflected, other):
@@ -135,7 +140,10 @@ class AutogenerateImpl(SQLiteImpl):
     def _with_constraint_names(self, user_hook: Callable[..., Any] | None) -> Callable[..., None]:
         """Wrap the user's `process_revision_directives`, so that each key has a name."""
 
-        def process(context: Any, revision: Any, scripts: list[Any]) -> None:
+        def process(
+            context: MigrationContext, revision: object, scripts: list[MigrationScript]
+        ) -> None:
+            group: OpContainer
             for script in scripts:
                 for group in script.upgrade_ops_list:
                     group.ops = [self._name_keys(change, is_upgrade=True) for change in group.ops]
@@ -146,14 +154,16 @@ class AutogenerateImpl(SQLiteImpl):
 
         return process
 
-    def _name_keys(self, change: Any, *, is_upgrade: bool) -> Any:
+    def _name_keys(self, change: MigrateOperation, *, is_upgrade: bool) -> MigrateOperation:
         """Name the keys that the operations on one table add or drop.
 
         An upgrade that drops a key without a stored name gets the convention that gives it one.
         """
         if not isinstance(change, ModifyTableOps):
             return change
-        pairs: list[Any] = [(each, reverse_of(each) or each) for each in change.ops]
+        pairs: list[tuple[Any, MigrateOperation]] = [
+            (each, reverse_of(each) or each) for each in change.ops
+        ]
         parents = self._parents([key for _, key in pairs if isinstance(key, CreateForeignKeyOp)])
         has_parent = any(len(tables) > 1 for tables in parents.values())
         drops_unnamed = False
@@ -197,7 +207,7 @@ class AutogenerateImpl(SQLiteImpl):
         """
         if not super().compare_type(inspector_column, metadata_column):
             return False
-        table: Any = inspector_column.table
+        table: Table | None = inspector_column.table
         stored = None if table is None else self._catalog(table.schema).definition(table.name)
         column = stored.column(inspector_column.name) if stored else None
         if column is None:

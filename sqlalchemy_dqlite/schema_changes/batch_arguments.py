@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
@@ -24,6 +24,7 @@ from .replaced_constraints import is_same_key, remove_checks, remove_keys, used_
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
+    from sqlalchemy.schema import SchemaItem
 
 
 def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Definition, list[Index]]:
@@ -144,7 +145,9 @@ def drop_excluded(
     return _drop_indexes(indexes, names) + drops
 
 
-def _reflect(batch: BatchOperationsImpl, args: Any, options: dict[str, Any]) -> Definition:
+def _reflect(
+    batch: BatchOperationsImpl, args: Sequence[SchemaItem], options: dict[str, Any]
+) -> Definition:
     with warnings.catch_warnings():
         # They are about what reflection loses, which the stored definition keeps.
         warnings.simplefilter("ignore", SAWarning)
@@ -181,7 +184,7 @@ def apply_table_args(batch: BatchOperationsImpl, change: Change) -> None:
     _set_options(table, batch.table_kwargs)
 
 
-def _put_column(change: Change, column: Column, arguments: Sequence[Any]) -> None:
+def _put_column(change: Change, column: Column, arguments: Sequence[SchemaItem]) -> None:
     old = change.table.column(column.name)
     if old is not None:
         old.type, old.clauses = column.type, column.clauses
@@ -192,7 +195,7 @@ def _put_column(change: Change, column: Column, arguments: Sequence[Any]) -> Non
     change.new_columns[new] = next(item for item in columns if item.name == new.name)
 
 
-def _option(options: Any, name: str) -> Any:
+def _option(options: Mapping[str, object], name: str) -> object:
     values = dict(options)
     return values.get(f"dqlite_{name}", values.get(f"sqlite_{name}"))
 

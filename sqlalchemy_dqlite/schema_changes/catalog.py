@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sqlalchemy.engine import Connection
 from sqlalchemy.exc import DBAPIError
@@ -17,6 +17,9 @@ from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Definition, Index
 from dqlite_dbapi.sql.identifiers import fold, literal, names_in
 from dqlite_dbapi.sql.virtual_tables import is_virtual
+
+if TYPE_CHECKING:
+    from sqlalchemy.sql.compiler import DDLCompiler
 
 _HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")
 
@@ -29,7 +32,7 @@ class Verbatim(ExecutableDDLElement):
 
 
 @compiles(Verbatim)
-def _compile(element: Verbatim, compiler: Any, **kw: Any) -> str:
+def _compile(element: Verbatim, compiler: DDLCompiler, **kw: object) -> str:
     return element.sql
 
 
@@ -46,7 +49,7 @@ class Catalog:
     """One schema of a database. Without a connection, statements go into an offline script."""
 
     def __init__(
-        self, connection: Connection | None, send: Callable[[Any], Any], schema: str | None
+        self, connection: Connection | None, send: Callable[[Verbatim], object], schema: str | None
     ) -> None:
         self.connection = connection
         self.schema = schema

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 from alembic.ddl.base import AddColumn
@@ -19,6 +19,9 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, parse_column
 from dqlite_dbapi.sql.identifiers import replaced
 
 from .. import internals
+
+if TYPE_CHECKING:
+    from sqlalchemy.schema import SchemaItem
 
 
 def compile_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
@@ -44,7 +47,9 @@ def compile_added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     return parse_column(sql[tokens[at + (words[at] == "COLUMN")].start :].rstrip("; \n"))
 
 
-def default_of(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any]) -> list[Clause]:
+def default_of(
+    dialect: Dialect, value: object, stored: Column, kinds: Sequence[Any]
+) -> list[Clause]:
     """Compile a server default, for the first of `kinds` that SQLite has, or the stored type."""
     for kind in (*kinds, reflected_type(dialect, stored.type)):
         try:
@@ -55,16 +60,21 @@ def default_of(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any
     return stub_column(dialect, sa.Integer, server_default=value).find("DEFAULT")
 
 
-def stub_column(dialect: Dialect, kind: Any, *extra: Any, **options: Any) -> Column:
+def stub_column(
+    dialect: Dialect,
+    kind: TypeEngine[Any] | type[TypeEngine[Any]] | None,
+    *extra: SchemaItem,
+    **options: Any,
+) -> Column:
     """Compile a column with the arguments of `sqlalchemy.Column`, for its type or a clause."""
     item = sa.Column("c", kind, *extra, **options)
     sa.Table("t", sa.MetaData(), item)
     return compile_column(dialect, item)
 
 
-def compile_constraint(dialect: Dialect, item: Any) -> Clause | None:
+def compile_constraint(dialect: Dialect, item: sa.Constraint) -> Clause | None:
     """Compile a constraint. None if SQLite has no use for it, as for a key to another schema."""
-    compiler: Any = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
+    compiler = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
     if not internals.is_created(item, compiler):
         return None
     try:
@@ -89,7 +99,7 @@ def compile_index(dialect: Dialect, item: sa.Index) -> Index:
 
 
 def compile_table(
-    impl: DefaultImpl, item: sa.Table, extra: Sequence[Any] = ()
+    impl: DefaultImpl, item: sa.Table, extra: Sequence[SchemaItem] = ()
 ) -> tuple[Definition, list[Index]]:
     """Compile a table, with `extra` columns and constraints; also the indexes among those."""
     # Alembic's copy has stubs for the parents of the table's keys, but not for those in `extra`.
@@ -106,6 +116,6 @@ def compile_table(
     return definition, [compile_index(impl.dialect, each) for each in copy.indexes]
 
 
-def reflected_type(dialect: Any, declared: str) -> TypeEngine[Any]:
+def reflected_type(dialect: Dialect, declared: str) -> TypeEngine[Any]:
     """Return the type that SQLAlchemy reflects for a declared one, without its arguments."""
     return internals.resolve_type(dialect, declared.partition("(")[0].strip().upper())

@@ -22,7 +22,8 @@ from .strict_mode import follows_sqlite
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
-    from sqlalchemy import Column, Constraint, Index, Table
+    from sqlalchemy import Column, Constraint, Executable, Index, Table
+    from sqlalchemy.engine import CursorResult
 
 _LIBRARIES = ("alembic.ddl.", "sqlalchemy_dqlite.")
 _CALLED_BY_REBUILD = {
@@ -45,7 +46,9 @@ class SchemaImpl(AutogenerateImpl):
         #: The folded names of the tables that an offline script has changed with `copy_from`.
         self.copied_tables: set[str] = set()
 
-    def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
+    def tracking(
+        self, table: str, options: BatchOperationsImpl | None
+    ) -> AbstractContextManager[None]:
         """Enclose the statements that change a table of the main schema; not called offline."""
         raise NotImplementedError
 
@@ -83,13 +86,13 @@ class SchemaImpl(AutogenerateImpl):
         operation = Operation("drop_column", (table_name, column), kw)
         Batch(self, table_name, kw.get("schema"), [operation]).run()
 
-    def add_constraint(self, const: Any, **kw: Any) -> None:
+    def add_constraint(self, const: Constraint, **kw: Any) -> None:
         """Add a constraint."""
         if not any(const is added for added in self._added_with_column):
             operation = Operation("add_constraint", (const,), kw)
             Batch(self, const.table.name, const.table.schema, [operation]).run()
 
-    def drop_constraint(self, const: Any, **kw: Any) -> None:
+    def drop_constraint(self, const: Constraint, **kw: Any) -> None:
         """Drop a constraint."""
         operation = Operation("drop_constraint", (const,), kw)
         Batch(self, const.table.name, const.table.schema, [operation]).run()
@@ -100,7 +103,9 @@ class SchemaImpl(AutogenerateImpl):
             kw["if_exists"] = True
         super().drop_index(index, **kw)
 
-    def _exec(self, construct: Any, *args: Any, **kwargs: Any) -> Any:
+    def _exec(
+        self, construct: Executable | str, *args: Any, **kwargs: Any
+    ) -> CursorResult[Any] | None:
         if self.as_sql and isinstance(construct, str | TextClause | DDL | CreateIndex | Verbatim):
             sql = (
                 construct if isinstance(construct, str) else construct.compile(dialect=self.dialect)

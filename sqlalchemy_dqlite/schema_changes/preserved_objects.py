@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Index
@@ -13,6 +13,9 @@ from .. import internals
 from .apply_operations import Change
 from .catalog import SchemaRow
 from .replaced_constraints import is_same_key
+
+if TYPE_CHECKING:
+    from sqlalchemy import Table
 
 
 def kept_clauses(change: Change, *, is_copy: bool) -> Iterator[str]:
@@ -44,7 +47,7 @@ def _is_lost(clause: Clause, column: Column | None) -> bool:
     return not is_expression and any(map(clause.has, ("COLLATE", "CONFLICT", "AUTOINCREMENT")))
 
 
-def kept_objects(objects: Collection[SchemaRow], copy_from: Any) -> Iterator[str]:
+def kept_objects(objects: Collection[SchemaRow], copy_from: Table | None) -> Iterator[str]:
     """Describe the triggers, and the indexes that reflection or `copy_from` lacks."""
     indexes = () if copy_from is None else copy_from.indexes
     listed = {

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import product
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy.engine import Dialect
 
@@ -29,6 +29,9 @@ from .recreated_objects import CreateDDL, find_replaced, parse_create, replacing
 from .statement_effects import direct_effects
 from .strict_mode import OPT_OUT, follows_sqlite, is_strict, refuse
 from .trigger_suspension import is_suspended, may_fire, resumed, suspended, verb
+
+if TYPE_CHECKING:
+    from alembic.operations.batch import BatchOperationsImpl
 
 _TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
 _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
@@ -72,14 +75,14 @@ class BatchTracker:
             self.kept.clear()
 
     @contextmanager
-    def batch(self, table: str, options: Any) -> Iterator[None]:
+    def batch(self, table: str, options: BatchOperationsImpl | None) -> Iterator[None]:
         """Enclose the statements that change a table.
 
         `options` has the arguments of `batch_alter_table` if Alembic would rebuild it, else None.
         """
-        table, rebuilds = fold(table), options is not None
+        table = fold(table)
         self.changed_tables.add(table)
-        if rebuilds:
+        if options is not None:
             self._rebuilt.add(table)
             if options.copy_from is not None:
                 self._copied.add(table)
@@ -93,7 +96,7 @@ class BatchTracker:
             yield
         finally:
             self.is_own = self.has_suspended = self.is_shared = False
-        if rebuilds:
+        if options is not None:
             stored = _parse_rows(self.run(_TRIGGERS))
             self.kept |= {fold(each.name): each for each in stored if fold(each.table) == table}
 

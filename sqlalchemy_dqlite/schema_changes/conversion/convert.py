@@ -98,7 +98,9 @@ class Conversions:
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 
-    def _type_of_values(self, column: Column, existing_type: Any) -> ColumnType:
+    def _type_of_values(
+        self, column: Column, existing_type: TypeEngine[Any] | type[TypeEngine[Any]] | None
+    ) -> ColumnType:
         """The type that the values have now; `copy_from` may state the new one already."""
         stored = None
         if self._stored is not None and column.source is not None and column not in self._types:
