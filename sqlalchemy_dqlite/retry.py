@@ -131,20 +131,9 @@ def run_transaction(
 ) -> Any:
     """Run `function` in a transaction, commit it and return the function's result.
 
-    `target` is an engine, a connection without an open transaction, or a sessionmaker. The function
-    gets a connection, or a new session for each attempt. With their asyncio classes, pass an
-    `async def` and await the call. The function must not commit.
-
-    The function runs again after a database error that `is_retryable`: at most `retries` times
-    (default None: no limit) and for at most `deadline` seconds (60). `on_retry(error, failures)` is
-    called before each wait. Any other error rolls the transaction back and is raised. `begin` is
-    the mode of the BEGIN that starts each attempt: `immediate`, or `concurrent` if the URL or the
-    execution option `dqlite_begin` says so. After two conflicts, an attempt keeps the write lock.
-
-    If the answer to COMMIT is lost, this function finds out whether the transaction was applied,
-    as `dqlite_dbapi.run_transaction` does. If that fails within the deadline, the error's `orig` is
-    a `CommitUnknown` with the transaction's `token`. `exactly_once=False` writes no token.
-    The token is kept for `keep_tokens` seconds (3600), which must be more than twice `deadline`.
+    The function runs again after a database error that `is_retryable`. Any other error rolls the
+    transaction back and is raised. If the answer to COMMIT is lost, this call finds out whether the
+    transaction was applied, as `dqlite_dbapi.run_transaction` does.
 
     A session may have several binds. Those of one database share a connection. Several databases
     commit one after the other, and the function never runs again after one of them has committed.
@@ -153,6 +142,29 @@ def run_transaction(
     On another database than dqlite the function runs once, in a plain transaction. It also runs
     once if the sessionmaker is bound to a connection with an open transaction, which then decides
     whether the work is applied, or to an AUTOCOMMIT connection, which commits each statement.
+
+    Args:
+        target: An engine, a connection without an open transaction, or a sessionmaker. With their
+            asyncio classes, pass an `async def` and await the call.
+        function: Gets a connection, or a new session for each attempt. It must not commit.
+
+    Keyword Args:
+        retries (int | None): How often the function may run again. By default there is no limit.
+        deadline (float): Seconds after which the call gives up, 60 by default.
+        exactly_once (bool): False writes no token for finding the outcome of a lost COMMIT.
+        begin (str): The mode of each BEGIN: `immediate`, or `concurrent` if the URL or the option
+            `dqlite_begin` says so. After two conflicts, an attempt keeps the write lock.
+        on_retry (Callable | None): Called as `on_retry(error, failures)` before each wait.
+        keep_tokens (float): Seconds to keep the token (3600), more than twice `deadline`.
+
+    Returns:
+        The result of the function's last run.
+
+    Raises:
+        ArgumentError: `target`, `retries`, `deadline` or `keep_tokens` is invalid.
+        InvalidRequestError: `target` is a connection with a transaction or with AUTOCOMMIT.
+        DBAPIError: The last attempt has failed. If its outcome is still unknown at the deadline,
+            `orig` is a `CommitUnknown` with the transaction's `token`.
     """
     if isinstance(target, scoped_session):
         target = target.session_factory
