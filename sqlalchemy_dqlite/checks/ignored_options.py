@@ -47,6 +47,7 @@ def warn_of_options(dialect: Dialect, item: DialectKWArgs, *, in_revision: bool 
         is_expected = dialect.name == "sqlite" and option not in _HINTS
         if is_expected or (option in _STORAGE and not in_revision):
             continue
+
         message = f"{key} of {_label(item)} has no effect: {_HINTS.get(option, _DEFAULT_HINT)}"
         warn_once(dialect, message, key=None if option in _HINTS else key)
 
@@ -70,6 +71,7 @@ def warn_of_variant(dialect: Dialect, kind: TypeEngine[Any], column: object = No
     unused = None if dialect.name in variants else variants.get("sqlite")
     if unused is None or _are_equivalent(dialect, kind, unused):
         return
+
     call = f'with_variant({unused!r}, "sqlite")'
     where = f" of column {column}" if isinstance(column, Column) else ""
     message = (

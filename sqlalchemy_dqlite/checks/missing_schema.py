@@ -29,10 +29,14 @@ def raise_if_schema_is_missing(error: Error, context: Context | None) -> None:
     compiled = context.compiled
     if compiled is None:
         return
+
     connection = context.root_connection
     named = {connection.schema_for_object(table) for table in _tables(compiled.statement)}
     attached = {name for name in named if name is not None and name not in _BUILT_IN}
-    missing = attached and attached - _schemas(connection.connection.dbapi_connection)
+    if not attached:
+        return
+
+    missing = attached - _schemas(connection.connection.dbapi_connection)
     if missing:
         raise NotSupportedError(
             f"there is no schema {min(missing)!r}: a dqlite connection has exactly one database and"
@@ -62,6 +66,7 @@ def _tables(statement: Any) -> Iterator[Table]:
         for item in visitors.iterate(element):
             if isinstance(item, Table):
                 yield item
+
     target = getattr(statement, "table", None)
     if isinstance(target, Table):
         yield target

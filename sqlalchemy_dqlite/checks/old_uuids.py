@@ -39,20 +39,23 @@ def refuse_lost_uuids(context: Context) -> None:
     compiled = context.compiled
     if compiled not in _parameters:
         _parameters[compiled] = _uuid_parameters(compiled)
-    numeric = {
-        column: row[name]
-        for name, column in _parameters[compiled].items()
-        for row in context.compiled_parameters
-        if _NUMBER.fullmatch(str(row.get(name)).replace("-", ""))
-    }
+
+    numeric = {}
+    for name, target_column in _parameters[compiled].items():
+        for row in context.compiled_parameters:
+            if _NUMBER.fullmatch(str(row.get(name)).replace("-", "")):
+                numeric[target_column] = row[name]
     if not numeric:
         return
+
     target = written_table(compiled)
     table = getattr(target, "element", target).name  # of an alias, the table
     with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as result:
         columns = result.scalars().all()
     for column in columns:
-        if (value := numeric.get(column.lower(), numeric.get(None))) is not None:
+        # A parameter whose column is unknown may be meant for any of them.
+        value = numeric.get(column.lower(), numeric.get(None))
+        if value is not None:
             error = DataError(
                 f"cannot store {value} in {table}.{column}: the column is declared UUID, so SQLite"
                 " would turn this value into a number. Declare it CHAR(32) in a migration:"
@@ -70,12 +73,14 @@ def _uuid_parameters(compiled: SQLCompiler) -> dict[str, str | None]:
     }
     if not uuids:
         return {}
+
     compared = {
         each.key
         for condition in _conditions(compiled.statement)
         for each in visitors.iterate(condition)
         if isinstance(each, BindParameter)
     }
+
     columns = {key: column.name.lower() for key, column in written_table(compiled).c.items()}
     return {
         # The rows of a multi-row VALUES have the suffixes _m0, _m1 and so on.
