@@ -74,17 +74,22 @@ class Schema:
                 ):
                     if re.search(pattern, sql, re.IGNORECASE):
                         tables.add(fold(table))
+
         for table, column, is_primary in (yield _PRIMARY_OR_COMPUTED):
-            (self.primary if is_primary else self.computed)[fold(table)] += (fold(column),)
+            columns = self.primary if is_primary else self.computed
+            columns[fold(table)] += (fold(column),)
+
+        # A key of several columns has a row for each.
         for (child, number, parent, *actions), group in groupby((yield _KEYS), lambda row: row[:5]):
             rows = list(group)
-            key = self.keys[fold(child)][number] = ForeignKey(
+            key = ForeignKey(
                 fold(child),
                 tuple(fold(row[5]) for row in rows),
                 fold(parent),
                 tuple(fold(row[6]) for row in rows if row[6]) or self.primary[fold(parent)],
                 *(action not in _NO_ACTION for action in actions),
             )
+            self.keys[key.child][number] = key
             self._keys_to[key.parent].append(key)
 
     def keys_to(self, parents: set[str]) -> list[ForeignKey]:
@@ -97,7 +102,8 @@ class Schema:
 
     def keys_freed_by(self, effects: Effects) -> list[ForeignKey]:
         """Return the keys whose parent rows a statement may remove or renumber."""
-        keys, removes = self.keys_to(effects.tables), effects.words & _REMOVES
+        keys = self.keys_to(effects.tables)
+        removes = effects.words & _REMOVES
         return [k for k in keys if removes or self._assigns(effects, k.parent, k.parent_columns)]
 
     def keys_assigned_by(self, effects: Effects) -> list[ForeignKey]:
@@ -125,7 +131,8 @@ class Schema:
 
     def effects_of(self, sql: str) -> Effects:
         """Return what a statement and its triggers may do."""
-        effects, texts = Effects(set(), set(), set()), [sql]
+        effects = Effects(set(), set(), set())
+        texts = [sql]
         while texts:
             direct = direct_effects(texts.pop())
             for name in direct.tables - effects.tables:

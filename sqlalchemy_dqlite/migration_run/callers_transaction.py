@@ -60,6 +60,7 @@ def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
     is_callers = connection in _begun_explicitly or connection.in_nested_transaction()
     if not is_callers or internals.is_in_external_transaction(context):
         return False
+
     internals.set_in_external_transaction(context)
     _left_to_caller.add(transaction)
     return True
@@ -98,7 +99,7 @@ def commit_on_close(connection: Connection) -> None:
 
 
 def commit_if_deferred(connection: Connection) -> bool:
-    """Perform the commit that `commit_on_close` has deferred; False if there is none."""
+    """Perform the commit that `commit_on_close` has deferred. Return False if there is none."""
     driver = DriverConnection(connection)
     transaction = connection.get_transaction()
     if transaction is None or transaction not in _to_commit:

@@ -53,7 +53,7 @@ class Uncommitted:
 
 
 def _altered_columns(sql: str) -> list[str]:
-    """Return the names of the column that an ALTER TABLE adds, drops or renames; else nothing."""
+    """Return the names of the column that an ALTER TABLE adds, drops or renames, if any."""
     match [token.name for token in single_tokens(sql) if token.upper != "COLUMN"]:
         case ["alter", "table", _, "add" | "drop", name, *_] if name != "constraint":
             return [name]
@@ -100,14 +100,16 @@ class Progress:
         if self.current is not None and self._has_current_written:
             self.pending.append(self.current)
         elif self.current is not None:  # in autocommit mode
-            self._last_stored, self._partly_stored = self.current, None
+            self._last_stored = self.current
+            self._partly_stored = None
         self.current = None
         self._has_current_written = False
 
     def committed(self) -> None:
         """Record a commit."""
         if self.pending:
-            self._last_stored, self._partly_stored = self.pending[-1], None
+            self._last_stored = self.pending[-1]
+            self._partly_stored = None
         self.pending = []
         if self._has_current_written:
             self._partly_stored = self.current

@@ -59,8 +59,12 @@ class OrphanCheck:
                 if is_strict and table not in self._uncheckable:
                     return f"this migration breaks a foreign key: {error.message}"
                 log.warning("foreign keys cannot be checked: %s", error.message)
+
         new = _new_orphans(schema, orphans, self._old_orphans) if is_strict else None
-        self._tables, self._old_orphans, self._uncheckable = set(), Counter(), set()
+        self._tables = set()
+        self._old_orphans = Counter()
+        self._uncheckable = set()
+
         if new:
             what = "row breaks a foreign key" if new.total() == 1 else "rows break foreign keys"
             return f"{new.total()} {what}: {_describe(schema, new)}"
@@ -75,12 +79,14 @@ def _count_orphans(schema: Schema, table: str) -> Steps[Orphans]:
     orphans: Orphans = Counter()
     if table not in schema.keys:
         return orphans
+
     name = schema.names[table]
     for number, count, with_rowid in (yield _BROKEN, (name,)):
         _, columns, parent, *_ = schema.keys[table][number]
         if not with_rowid:  # SQLite does not say which rows of a table WITHOUT ROWID it means
             orphans[table, parent, ()] += count
             continue
+
         values = ", ".join(f"hex({quoted(column)})" for column in columns)
         sql = (
             f"SELECT count(*), {values} FROM {quoted(name)} WHERE _rowid_ IN"  # noqa: S608 - quoted
@@ -98,6 +104,7 @@ def _new_orphans(schema: Schema, now: Orphans, before: Orphans) -> Orphans:
     for (child, parent, key), count in (before - now).items():
         if all(each.parent != parent for each in schema.keys_of({child})):
             renamed[key] += count
+
     for orphan in new:
         matched = min(new[orphan], renamed[orphan[2]])
         new[orphan] -= matched

@@ -22,7 +22,9 @@ class ForeignKeyGuard:
     """A connection's `PRAGMA foreign_keys`, and the checks that replace it while it is off."""
 
     def __init__(self, executor: Executor, dialect: Dialect, progress: Progress) -> None:
-        self._executor, self._dialect, self._progress = executor, dialect, progress
+        self._executor = executor
+        self._dialect = dialect
+        self._progress = progress
         self.are_enforced: bool | None = None  #: outside of migrations; None until `read_setting`
         self.are_wanted = False  #: between the migration's transactions
         self.are_on = False  #: the current value, first read from the server
@@ -39,7 +41,9 @@ class ForeignKeyGuard:
         """Ask whether the connection enforces foreign keys, unless that is known."""
         if self.are_enforced is None:
             is_on = (yield "PRAGMA foreign_keys") == [(1,)]
-            self.are_enforced = self.are_on = self.are_wanted = is_on
+            self.are_enforced = is_on
+            self.are_on = is_on
+            self.are_wanted = is_on
 
     def switch(self, *, on: bool) -> Steps[None]:
         """Set `PRAGMA foreign_keys`. No transaction may be open."""
@@ -129,6 +133,7 @@ class ForeignKeyGuard:
                     "if the new parent is intended, run PRAGMA foreign_keys=OFF in the revision"
                     " first",
                 )
+
         if checks_orphans and self.orphans.is_due:
             schema = yield from self.read_schema()
             if broken := (yield from self.orphans.run(schema, is_strict=bool(self.are_enforced))):
@@ -140,7 +145,8 @@ class ForeignKeyGuard:
 
     def after_transaction(self) -> None:
         """Discard what holds for one transaction only."""
-        self.schema, self.parents = None, ReparentingCheck(self._executor)
+        self.schema = None
+        self.parents = ReparentingCheck(self._executor)
 
     def _refuse(self, problem: str, hint: str) -> None:
         if is_strict(self._dialect):

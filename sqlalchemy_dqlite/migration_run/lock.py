@@ -69,8 +69,9 @@ class MigrationLock:
         return self.has_lease and time.monotonic() - self._renewed_at > _RENEW_AFTER
 
     def acquire(self) -> Steps[None]:
-        """Take the named lock, if the leader supports it; `Timeout` if another run keeps it.
+        """Take the named lock, if the leader supports it.
 
+        Raises `Timeout` if another run keeps it beyond the deadline.
         With an open transaction there is no wait: the other run may be waiting for its end.
         """
         executor = self._executor
@@ -83,7 +84,8 @@ class MigrationLock:
                     raise self._timed_out("another migration")
         except NotSupportedError:
             return
-        self._has_named_lock, self._is_named_lock_taken = acquired, not acquired
+        self._has_named_lock = acquired
+        self._is_named_lock_taken = not acquired
 
     def release(self) -> Steps[None]:
         """Release the named lock. The leader passes it on when the open transaction has ended."""
@@ -117,6 +119,7 @@ class MigrationLock:
                 yield from self.release()
                 self._has_named_lock = False
                 yield from self.acquire()
+
             self._log_wait()
             if time.monotonic() >= deadline:
                 raise self._timed_out("another migration or writer")
@@ -135,7 +138,8 @@ class MigrationLock:
         """Write the lease in the open transaction, which is about to be committed."""
         yield _CREATE
         yield _RENEW, (self._holder, _LEASE_SECONDS)
-        self.has_lease, self._renewed_at = True, time.monotonic()
+        self.has_lease = True
+        self._renewed_at = time.monotonic()
 
     def renew_and_commit(self) -> Steps[None]:
         """Renew the lease in a transaction of its own, unless another writer is in the way."""
@@ -173,12 +177,14 @@ class MigrationLock:
                 return True
             why = f"this migration sent no statement for {_LEASE_SECONDS} s, so its lease expired"
             yield from _abort_run(why)
+
         if any(self._is_alive(holder, is_valid=is_valid) for holder, is_valid in leases):
             return False
         if self._versions is not None:
             query, heads = self._versions
             if {version for (version,) in (yield query)} != heads:
                 yield from _abort_run("a rollback in this migration has released the write lock")
+
         if exists:
             yield _REMOVE
         self._has_begun = True

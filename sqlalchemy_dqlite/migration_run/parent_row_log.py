@@ -8,6 +8,15 @@ Temporary triggers fill three temporary tables, so a rollback to a savepoint als
 - `assigned`: each child row that got another key or a freed one, with its first key in the revision
   (`k0`, ...) and the last row of `freed` at that time. Earlier rows of `freed` do not concern it.
 - `conflicts`: the parent rows that the current row may replace. REPLACE fires no DELETE trigger.
+
+For example, this is the DELETE trigger of `team (id PRIMARY KEY, name)`, with comments added:
+
+    CREATE TEMP TRIGGER dqlite_parents_1_parent0_0 AFTER DELETE ON main."team" WHEN 1 BEGIN
+        -- A row that had moved to this key now has none.
+        UPDATE dqlite_parents_1_freed SET (n0) = (NULL) WHERE n0 NOTNULL AND (n0 = +old."id");
+        -- The key is free, which concerns foreign key number 0.
+        INSERT INTO dqlite_parents_1_freed (k0, v0, fks) SELECT old."id", old."name", ' 0 ';
+    END
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -28,13 +37,18 @@ class ParentLog:
     """The log of one parent table, for all foreign keys that refer to the same columns of it."""
 
     def __init__(self, number: int, parent: Parent) -> None:
-        self.original = self.parent = parent  #: when the log began; now
+        self.original = parent  #: as it was when the log began
+        self.parent = parent  #: as it is now
         self.columns: dict[str, str] = {}  #: the present names of its columns, by the original ones
         self.keys: dict[ForeignKey, int] = {}  #: their numbers, `fk`
         self.identities: list[tuple[str, ...]] | None = None  #: each identifies a parent row
-        self.name = name = f"{PREFIX}{number}_"
-        self.freed, self._assigned = f"{name}freed", f"{name}assigned"
-        self._k, self._n = ([f"{letter}{n}" for n in range(len(parent.key))] for letter in "kn")
+        name = f"{PREFIX}{number}_"
+        self.name = name
+        self.freed = f"{name}freed"
+        self._assigned = f"{name}assigned"
+
+        self._k = [f"k{n}" for n in range(len(parent.key))]
+        self._n = [f"n{n}" for n in range(len(parent.key))]
         self._v = {column: f"v{n}" for n, column in enumerate(parent.columns)}
         self._row = ", ".join([*self._k, *self._v.values()])
         self._free = f"INSERT INTO {self.freed} ({self._row}, fks) SELECT"
@@ -42,9 +56,13 @@ class ParentLog:
 
     def tables(self) -> Iterator[str]:
         """Yield the statements that create the tables, unless they exist."""
-        k, n, freed = ", ".join(self._k), ", ".join(self._n), self.freed
+        k = ", ".join(self._k)
+        n = ", ".join(self._n)
+        freed = self.freed
         typed = map(" ".join, zip(self._k, self.original.key_types, strict=True))
-        table, index = "CREATE TEMP TABLE IF NOT EXISTS", "CREATE INDEX IF NOT EXISTS temp."
+        table = "CREATE TEMP TABLE IF NOT EXISTS"
+        index = "CREATE INDEX IF NOT EXISTS temp."
+
         yield f"{table} {freed} ({', '.join([*typed, *self._v.values()])}, fks, {n}, is_back)"
         yield f"{table} {self._assigned} (fk, child, revision, since, {k})"
         yield f"{table} {self.name}conflicts ({self._row})"
@@ -63,52 +81,78 @@ class ParentLog:
         self, schema: Schema, keys: list[ForeignKey], deferring: Iterable[str], *, replaces: bool
     ) -> Iterator[str]:
         """Yield the parent's triggers. Without `keys`, they only follow the rows in `freed`."""
-        parent, freed, conflicts = self.parent, self.freed, f"{self.name}conflicts"
-        k, n, table = self._k, self._n, f"main.{quoted(parent.table)}"
-        old, new, stored = (_of(row, parent.key) for row in ("+old", "+new", "p"))
+        parent = self.parent
+        freed = self.freed
+        conflicts = f"{self.name}conflicts"
+        k = self._k
+        n = self._n
+        table = f"main.{quoted(parent.table)}"
+        old = _of("+old", parent.key)
+        new = _of("+new", parent.key)
+        stored = _of("p", parent.key)
+
         # Without an action, SQLite itself lets another parent take a deferred key.
         deletes = self._fks(key for key in keys if key.acts_on_delete or key.child not in deferring)
         updates = self._fks(key for key in keys if key.acts_on_update or key.child not in deferring)
+
         move = f"UPDATE {freed} SET ({', '.join(n)}) ="
         forget = f"{move} ({', '.join(['NULL'] * len(n))}) WHERE n0 NOTNULL AND"
         mark_restored = f"UPDATE {freed} SET is_back = 1 WHERE {_equal(k, new)} AND"
+
+        # The bodies of the three triggers. They begin by following rows that are logged already.
         delete = [f"{forget} {_equal(n, old)}"]
         insert = [f"{mark_restored} {self._is_same(freed, 'new', is_inserted=True)}"]
         update = [
             f"{move} ({', '.join(new)}) WHERE {_equal(n, old)}",
             f"{mark_restored} ({_equal(n, new)} OR {self._is_same(freed, 'new')})",
         ]
-        event, when = _update_of(schema, parent.table, parent.key), self._is_freed(new)
+        event = _update_of(schema, parent.table, parent.key)
+        when = self._is_freed(new)
+
         if keys:
             delete.append(f"{self._free} {self._values('old')}, {deletes}")
             moved = f"{self._values('old')}, {updates}, {', '.join(new)}, NULL"
             update.append(f"INSERT INTO {freed} SELECT {moved} WHERE NOT {_equal(old, new, 'IS')}")
+
+        # REPLACE fires no DELETE trigger: note the rows in its way, and later see which are gone.
         if keys and replaces:
-            clear, select = f"DELETE FROM {conflicts}", f"SELECT {self._values('p')} FROM {table} p"
+            clear = f"DELETE FROM {conflicts}"
+            select = f"SELECT {self._values('p')} FROM {table} p"
             # A statement for each, since an OR with collations uses no index.
             finds = [f"INSERT INTO {conflicts} {select} WHERE {each}" for each in parent.conflicts]
             exclude_self = f"{clear} WHERE {_equal(k, old, 'IS')}"
             yield _trigger("BEFORE INSERT", parent.table, [clear, *finds])
             yield _trigger("BEFORE UPDATE", parent.table, [clear, *finds, exclude_self])
+
             is_gone = f"NOT EXISTS ({select} WHERE {_equal(stored, _of(conflicts, k))})"
             # Without an action, SQLite too hands the children over to a row with the same key.
             acting = self._fks(key for key in keys if key.acts_on_delete)
             replaced = f"FROM {conflicts} WHERE {is_gone} OR {_equal(k, new)}"
-            insert[:0] = update[:0] = [
+            log_replaced = [
                 f"{forget} ({', '.join(n)}) IN (SELECT {', '.join(k)} {replaced})",
                 f"{self._free} *, CASE WHEN {is_gone} THEN {deletes} ELSE {acting} END {replaced}",
             ]
-            event, when = "AFTER UPDATE", f"{when} OR EXISTS (SELECT 1 FROM {conflicts})"
+            insert = log_replaced + insert
+            update = log_replaced + update
+            event = "AFTER UPDATE"
+            when = f"{when} OR EXISTS (SELECT 1 FROM {conflicts})"
+
         yield _trigger("AFTER DELETE", parent.table, delete)
         yield _trigger("AFTER INSERT", parent.table, insert, when)
         yield _trigger(event, parent.table, update)
 
     def on_child(self, schema: Schema, fk: int, key: ForeignKey, revision: int) -> Iterator[str]:
         """Yield the triggers of a child table."""
-        assigned, old, new = self._assigned, _of("old", key.columns), _of("+new", key.columns)
-        old_id, new_id = (_row_id(schema, key.child, row) for row in ("old", "new"))
-        where_old, where_new = (f"WHERE fk = {fk} AND child = {each}" for each in (old_id, new_id))
-        has_moved, find = f"NOT {_equal(old, new, 'IS')}", f"SELECT 1 FROM {assigned} {where_new}"
+        assigned = self._assigned
+        old = _of("old", key.columns)
+        new = _of("+new", key.columns)
+        old_id = _row_id(schema, key.child, "old")
+        new_id = _row_id(schema, key.child, "new")
+        where_old = f"WHERE fk = {fk} AND child = {old_id}"
+        where_new = f"WHERE fk = {fk} AND child = {new_id}"
+        has_moved = f"NOT {_equal(old, new, 'IS')}"
+        find = f"SELECT 1 FROM {assigned} {where_new}"
+
         insert = [
             f"DELETE FROM {assigned} {where_new}",
             f"INSERT INTO {assigned} (fk, child, since) VALUES ({fk}, {new_id}, {self._latest})",
@@ -120,6 +164,7 @@ class ParentLog:
             f"{log_first} WHERE {has_moved} AND NOT EXISTS ({find} AND revision = {revision})",
             f"UPDATE {assigned} SET since = {self._latest} {where_new} AND {has_moved}",
         ]
+
         when = f"{self._is_freed(new)} OR EXISTS ({find})"
         event = _update_of(schema, key.child, key.columns + schema.primary[key.child])
         yield _trigger("AFTER INSERT", key.child, insert, when)
@@ -127,11 +172,15 @@ class ParentLog:
 
     def orphan_query(self, key: ForeignKey) -> str:
         """Return the query for a child whose key was freed, and has no parent now."""
-        values, stored, freed = [], _of("p", key.parent_columns), _of("f", self._k)
+        values = []
+        stored = _of("p", key.parent_columns)
+        freed = _of("f", self._k)
         for column, declared in zip(_of("c", key.columns), self.original.key_types, strict=True):
             kind, collate, name = declared.rpartition(" COLLATE ")
             # An integer key's affinity applies without the `+`, which rules out the child's index.
-            values.append(f"{'' if 'INT' in kind.upper() else '+'}{column}{collate}{name}")
+            sign = "" if "INT" in kind.upper() else "+"
+            values.append(f"{sign}{column}{collate}{name}")
+
         return (
             f"SELECT 1 FROM main.{quoted(key.child)} AS c WHERE ({', '.join(values)}) IN"
             f" (SELECT {', '.join(freed)} FROM {self.freed} AS f WHERE NOT EXISTS (SELECT 1"
@@ -141,12 +190,17 @@ class ParentLog:
 
     def query(self, schema: Schema, fk: int, key: ForeignKey) -> str:
         """Return the query for each key whose children have another parent, and their number."""
-        freed, k, child = self.freed, self._k, _row_id(schema, key.child, "c")
-        stored, reused = _of("p", key.parent_columns), _of("r", k)
+        freed = self.freed
+        k = self._k
+        child = _row_id(schema, key.child, "c")
+        stored = _of("p", key.parent_columns)
+        reused = _of("r", k)
+
         is_intended = "a.since >= r.last"
         if not key.acts_on_update or key.child == key.parent:  # a child may move before its parent
             has_followed = _equal(_of("f", k + self._n), _of("+a", k) + reused)
             is_intended += f" OR EXISTS (SELECT 1 FROM {freed} AS f WHERE {has_followed})"
+
         return (
             f"WITH {PREFIX}reused (last, {', '.join(k)}) AS"
             f" (SELECT max(f.rowid), {', '.join(stored)} FROM {freed} AS f"
@@ -182,6 +236,7 @@ class ParentLog:
         stable = [name for name in self.columns if name not in self.original.volatile]
         if self.columns:
             conditions.append(compare(stable or self.columns, "IS"))
+
         is_natural = self.original.texts >= set(self.original.key) and not self.identities
         if is_inserted and (is_natural or not self.original.columns):
             conditions = ["1"]

@@ -37,12 +37,15 @@ class Parent(NamedTuple):
 
 
 def read_parent(schema: Schema, foreign_key: ForeignKey) -> Steps[Parent | None]:
-    """Describe what a key refers to; None if that table or its columns are missing."""
-    table, key = foreign_key.parent, foreign_key.parent_columns
-    rows, primary = (yield _COLUMNS, (table,)), schema.primary[table]
+    """Describe what a key refers to. Return None if that table or its columns are missing."""
+    table = foreign_key.parent
+    key = foreign_key.parent_columns
+    rows = yield _COLUMNS, (table,)
+    primary = schema.primary[table]
     types = {fold(name): "BLOB" if kind in ("", "ANY") else kind for name, kind, _ in rows}
     if table not in schema.names or len(key) != len(foreign_key.columns) or key - types.keys():
         return None
+
     indexes: dict[str, dict[str, str]] = defaultdict(dict)  # the collation of each column
     terms: dict[str, list[str]] = defaultdict(list)
     new = ", ".join(f"new.{name} AS {name}" for name in map(quoted, types))
@@ -52,6 +55,7 @@ def read_parent(schema: Schema, foreign_key: ForeignKey) -> Steps[Parent | None]
         terms[index].append(f"({term}) = {value} COLLATE {quoted(collation)}")
         indexes[index]["" if is_partial else fold(column or "")] = quoted(collation)
     terms[""] = [f"{name} = new.{name}" for name in map(quoted, primary)]  # a rowid has no index
+
     collation_of = next((each for each in indexes.values() if each.keys() == set(key)), {})
     return Parent(
         table,

@@ -32,7 +32,8 @@ class ReparentingCheck:
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._logs: list[ParentLog] = []
-        self._serial = self._revision = 0  # of the last log; of the current revision
+        self._serial = 0  # of the last log
+        self._revision = 0  # the number of the current one
         self._renames: dict[str, list[str]] = defaultdict(list)  # of tables and columns
         # In the current revision:
         self._copied: set[str] = set()  # the parent tables whose keys a statement has copied
@@ -47,6 +48,7 @@ class ReparentingCheck:
         if wants_keys:
             yield from self._track_keys(schema, schema.keys_freed_by(effects), frees=True)
             yield from self._track_keys(schema, schema.keys_assigned_by(effects), frees=False)
+
         replaces = "REPLACE" in effects.words
         deferring = schema.names if self._executor.defers_keys else schema.deferring
         for log in self._logs:
@@ -55,8 +57,10 @@ class ReparentingCheck:
                 if key.child in effects.tables:
                     triggers = log.on_child(schema, fk, key, self._revision)
                     yield from self._install(log, f"child{fk}_", key, triggers)
+
             # Once for each parent table: after a rename, the keys may refer to several.
-            for fk in {(key.parent, key.parent_columns): n for n, key in current.items()}.values():
+            by_parent = {(key.parent, key.parent_columns): fk for fk, key in current.items()}
+            for fk in by_parent.values():
                 key = current[fk]
                 if key.parent in effects.tables and (yield from self._bind(schema, log, key)):
                     is_recording = wants_keys and log.parent == log.original
@@ -66,7 +70,8 @@ class ReparentingCheck:
 
     def _install(self, log: ParentLog, side: str, mode: object, new: Iterable[str]) -> Steps[None]:
         """Replace the triggers of one table, unless they were made for the same `mode`."""
-        if self._triggers.get(prefix := log.name + side) != mode:
+        prefix = log.name + side
+        if self._triggers.get(prefix) != mode:
             self._triggers[prefix] = mode
             yield from self._drop("trigger", prefix)
             creates = (f"CREATE TEMP TRIGGER {prefix}{n} {sql}" for n, sql in enumerate(new))
@@ -80,14 +85,18 @@ class ReparentingCheck:
         may_copy = statement.verb in ("INSERT", "CREATE") and "SELECT" in statement.text.upper()
         if not (is_drop or may_copy):
             return
-        schema, targets = (yield from read_schema()), direct_effects(statement.text).tables
+
+        schema = yield from read_schema()
+        targets = direct_effects(statement.text).tables
         names = {token.name for token in single_tokens(statement.text)}
         parents = targets - self._copied if is_drop else names - targets
         keys = [k for k in schema.keys_to(parents & set(schema.names)) if k.child not in targets]
         if may_copy:
             self._copied |= {k.parent for k in keys if "*" in names or names >= {*k.parent_columns}}
             return
-        for log, log_keys in (yield from self._track_keys(schema, keys, frees=True)).items():
+
+        keys_by_log = yield from self._track_keys(schema, keys, frees=True)
+        for log, log_keys in keys_by_log.items():
             yield from self._execute([*log.tables(), *log.free_all(log_keys, self._revision)])
         self._dropped_logs |= {log for log in self._logs if log.original.table in targets}
         self._copied -= targets
@@ -99,13 +108,18 @@ class ReparentingCheck:
         """Add each key to its parent's log. `frees`: the next statement may free parent keys."""
         keys_by_log = defaultdict(list)
         for key in keys:
-            if (parent := (yield from self._parent(schema, key))) is None:
+            parent = yield from self._parent(schema, key)
+            if parent is None:
                 continue
+
             log = next((each for each in self._logs if each.original == parent), None)
             if log is None:
                 self._serial += 1
-                self._logs.append(log := ParentLog(self._serial, parent))
-            if lacks_identities := frees and log.identities is None:
+                log = ParentLog(self._serial, parent)
+                self._logs.append(log)
+
+            lacks_identities = frees and log.identities is None
+            if lacks_identities:
                 log.identities = yield from _identities(parent)
             if lacks_identities or key not in log.keys:
                 log.keys.setdefault(key, len(log.keys))
@@ -124,7 +138,8 @@ class ReparentingCheck:
         """Drop the triggers until the next write: they block DDL, and DDL invalidates them."""
         if self._triggers or (after_rollback and self.is_due):
             yield from self._drop("trigger")
-        self._parents, self._triggers = {}, {}
+        self._parents = {}
+        self._triggers = {}
 
     @property
     def is_due(self) -> bool:
@@ -135,6 +150,7 @@ class ReparentingCheck:
         """Forget the freed keys that no child depends on any more, as a new run would."""
         self._revision += 1
         yield from self.suspend()
+
         for log in list(self._logs):
             yield from self._execute(log.tables())
             if not (yield f"SELECT 1 FROM {log.freed} LIMIT 1"):
@@ -147,7 +163,10 @@ class ReparentingCheck:
             else:
                 if not (yield from self._check(schema, log)):
                     self._logs.remove(log)
-        self._copied, self._dropped, self._dropped_logs = set(), set(), set()
+
+        self._copied = set()
+        self._dropped = set()
+        self._dropped_logs = set()
 
     def run(self, schema: Schema) -> Steps[str | None]:
         """Describe the rows that have another parent, and remove the logs."""
@@ -157,7 +176,8 @@ class ReparentingCheck:
             problems += yield from self._check(schema, log)
         yield from self.suspend()
         yield from self._drop("table")
-        self._logs, self._serial = [], 0
+        self._logs = []
+        self._serial = 0
         return "; ".join(dict.fromkeys(problems)) or None
 
     def _check(self, schema: Schema, log: ParentLog) -> Steps[list[str]]:
@@ -166,7 +186,10 @@ class ReparentingCheck:
             if log in self._dropped_logs and list(log.keys)[fk].child in self._dropped:
                 continue  # the revision has written all rows on both sides
             has_parent = yield from self._bind(schema, log, key)
-            if has_parent and (rows := (yield log.query(schema, fk, key))):
+            if not has_parent:
+                continue
+            rows = yield log.query(schema, fk, key)
+            if rows:
                 problems.append(_describe(schema, key, rows))
         return problems
 
@@ -176,16 +199,18 @@ class ReparentingCheck:
         for old, fk in log.keys.items():
             keys = schema.keys_of(set(self._aliases(old.child)))
             names = set(product(*map(self._aliases, (old.parent, *old.columns))))
-            for key in [old] if old in keys else keys:
+            candidates = [old] if old in keys else keys
+            for key in candidates:
                 if (key.parent, *key.columns) in names:
                     current.setdefault(fk, key)
         return current
 
     def _bind(self, schema: Schema, log: ParentLog, key: ForeignKey) -> Steps[bool]:
-        """Give a log the present parent of `key`; False if that is missing."""
+        """Give a log the present parent of `key`. Return False if that is missing."""
         if parent := (yield from self._parent(schema, key)):
             names = ((old, new) for old in log.original.columns for new in self._aliases(old)[::-1])
-            log.parent, log.columns = parent, {a: b for a, b in names if b in parent.columns}
+            log.parent = parent
+            log.columns = {a: b for a, b in names if b in parent.columns}
         return parent is not None
 
     def _aliases(self, *names: str) -> list[str]:
@@ -215,7 +240,8 @@ class ReparentingCheck:
 
 def _identities(parent: Parent) -> Steps[list[tuple[str, ...]]]:
     """Return the sets of columns by which a parent is recognized if it returns to its key."""
-    table, key = parent.table, set(parent.key)
+    table = parent.table
+    key = set(parent.key)
     identities = [
         tuple(name for name in unique if name not in key)
         for unique in parent.unique_keys
@@ -224,6 +250,7 @@ def _identities(parent: Parent) -> Steps[list[tuple[str, ...]]]:
     ]
     if identities:
         return identities
+
     for name in (each.format(table.removesuffix("s")) for each in _NAME_COLUMNS):
         if name in key and parent.texts >= key:
             break  # the key itself names the row
@@ -240,9 +267,11 @@ def _describe(schema: Schema, key: ForeignKey, rows: list[tuple[str, int]]) -> s
     values = [form.format(value) for value, _ in rows[:_MAX_NAMED_KEYS]]
     if len(rows) > _MAX_NAMED_KEYS:
         values.append("...")
+
     count = sum(count for _, count in rows)
+    noun = "rows" if count > 1 else "row"
     return (
-        f"{count} row{'s' * (count > 1)} of {schema.names[key.child]}"
+        f"{count} {noun} of {schema.names[key.child]}"
         f" with {form.format(', '.join(key.columns))} IN ({', '.join(values)})"
         f" would get another parent in {schema.names[key.parent]}"
     )

@@ -57,6 +57,7 @@ class Run:
         self._raw = self._driver.raw
         self._supervisor = self._driver.supervise()
         self._is_external = internals.is_in_external_transaction(context)
+
         outer = run_on_database_of(self._raw)
         #: The run of another history on this database, if one of its revisions has started ours.
         self._outer = outer if outer and outer.version_table != context.version_table else None
@@ -64,12 +65,14 @@ class Run:
         self._callers_transaction = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
             self._callers_transaction = None  # begun by a statement after `configure()`
+
         second = SecondConnections(self._supervisor, self._run)
         self._info = ActiveRun(
             connection, self._raw, context.version_table, self._is_external, second
         )
         if outer is not None and self._supervisor.is_running:
             self._info = outer
+
         self._dependents: Dependents | None = None
         self._heads: tuple[str, ...] | None = None  # when `_steps` were planned
         self._steps: Iterable[RevisionStep] = ()
@@ -79,14 +82,17 @@ class Run:
 
     def perform(self, run_migrations: Callable[[], None]) -> None:
         """Call Alembic's `run_migrations` under the lock, if there is anything to migrate."""
-        context, supervisor = self._context, self._supervisor
+        context = self._context
+        supervisor = self._supervisor
         if supervisor.is_running:  # a revision has started another run on its connection
             run_migrations()
             return
+
         _enable_loggers()
         self._classify_transaction()
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
+
         event.listen(self._connection, "before_cursor_execute", self._require_same_connection)
         try:
             self._run(supervisor.start(self._lock))
@@ -110,7 +116,9 @@ class Run:
 
     def _classify_transaction(self) -> None:
         """Tell the supervisor what it may commit early, by who has begun the transaction."""
-        context, connection, supervisor = self._context, self._connection, self._supervisor
+        context = self._context
+        connection = self._connection
+        supervisor = self._supervisor
         began_late = callers_transaction.is_begun_after_configure(connection)
         supervisor.may_be_dry_run = began_late or connection.in_nested_transaction()
         supervisor.is_atomic_on_sqlite = (self._is_external and not began_late) or (
@@ -155,16 +163,20 @@ class Run:
     @contextmanager
     def _autocommit(self) -> Iterator[None]:
         connection = self._connection
-        dialect, dbapi_connection = connection.dialect, connection.connection.dbapi_connection
+        dialect = connection.dialect
+        dbapi_connection = connection.connection.dbapi_connection
         assert dbapi_connection is not None  # noqa: S101 - else `connection` has raised an error
+
         level = dialect.get_isolation_level(dbapi_connection)
         with self._wrapped_errors():
             dialect.set_isolation_level(dbapi_connection, "AUTOCOMMIT")
+
         try:
             yield
         finally:
             if self._driver.is_usable and level != "AUTOCOMMIT":
                 dialect.set_isolation_level(dbapi_connection, level)
+
         with self._wrapped_errors():
             dbapi_connection.commit()
             self._run(self._supervisor.begin_write())
@@ -207,9 +219,11 @@ class Run:
         # Only the plans of `upgrade`, `downgrade` and `stamp` are known to change nothing.
         if not heads or context.purge or not internals.has_destination(context.opts):
             return True
+
         steps = iter(plan(heads, context))
         first = list(islice(steps, 1))
-        self._heads, self._steps = heads, chain(first, steps)
+        self._heads = heads
+        self._steps = chain(first, steps)
         return bool(first)
 
     def _each_step(
@@ -222,7 +236,10 @@ class Run:
         if self._lock is not None and heads:
             query = select(internals.version_table(self._context).c.version_num)
             self._lock.expect(str(query.compile(dialect=self._connection.dialect)), heads)
-        for step in self._steps if heads == self._heads else plan(heads, *args):
+
+        # Plan again if another run has changed the versions since `_may_have_work`.
+        steps = self._steps if heads == self._heads else plan(heads, *args)
+        for step in steps:
             self._run(self._supervisor.begin_write())
             if self._dependents is None and not step.info.is_stamp:
                 self._dependents = Dependents(self._supervisor.tracker)
@@ -251,7 +268,9 @@ class Run:
             self._run(self._supervisor.finish())
         except IntegrityError as error:
             raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
-        supervisor, transaction = self._supervisor, self._connection.get_transaction()
+
+        supervisor = self._supervisor
+        transaction = self._connection.get_transaction()
         is_callers = transaction is not None and transaction is self._callers_transaction
         is_partly_stored = self._is_external and supervisor.has_committed
         if supervisor.is_atomic_on_sqlite and supervisor.progress.pending:
@@ -259,6 +278,7 @@ class Run:
             defers_commit = supervisor.uncommitted.has_earlier_writes or supervisor.may_be_dry_run
         else:
             defers_commit = is_callers and not is_partly_stored
+
         if defers_commit:
             completes = self._may_never_be_committed(is_callers=is_callers)
             if completes:
@@ -266,6 +286,7 @@ class Run:
             internals.replace_own_transaction(self._context, transaction)
             self._require_commit(completes=completes)
             return
+
         if not is_callers:
             self._connection.commit()
         if is_partly_stored and supervisor.may_be_dry_run:
@@ -312,9 +333,11 @@ class Run:
         `completes`: commit them then, even if the program that has passed its connection could.
         """
         environment = self._context.environment_context
-        supervisor, progress = self._supervisor, self._supervisor.progress
+        supervisor = self._supervisor
+        progress = self._supervisor.progress
         if environment is None or not progress.pending:
             return
+
         outer_error = sys.exc_info()[1]
         # A program that has passed its connection to the command may still commit.
         config = environment.config
@@ -326,6 +349,7 @@ class Run:
                 self._complete()
             elif is_cli and not has_failed:
                 callers_transaction.commit_if_deferred(self._connection)
+
             is_lost = progress.lost and not supervisor.is_rollback_wanted
             if (is_lost or (progress.pending and is_cli)) and not has_failed:
                 raise CommandError(
@@ -339,7 +363,9 @@ class Run:
 
     def _fail(self, error: BaseException) -> None:
         """Clean up after an error, and say what is stored."""
-        raw, supervisor, lock = self._raw, self._supervisor, self._lock
+        raw = self._raw
+        supervisor = self._supervisor
+        lock = self._lock
         if raw.is_usable and raw.in_transaction:
             self._explain_second_connection(error)
         if supervisor.progress.has_stored:
@@ -347,6 +373,7 @@ class Run:
         if not supervisor.is_running:
             self._explain_last_commit(error)
             return
+
         if not raw.closed:
             with suppress(Error):
                 run_on(raw, supervisor.abort(), is_async=self._connection.dialect.is_async)
@@ -359,7 +386,8 @@ class Run:
 
     def _explain_last_commit(self, error: BaseException) -> None:
         """Say what is stored if the last transaction is lost, which may only remove the lease."""
-        progress, cause = self._supervisor.progress, getattr(error, "orig", error)
+        progress = self._supervisor.progress
+        cause = getattr(error, "orig", error)
         if progress.has_stored and isinstance(cause, ConnectionLost):
             _add_hint(error, cause, f"{progress.summary()}; run the migration again")
 

@@ -88,6 +88,7 @@ class MigrationSupervisor:
         self.check_dependents: Callable[[], None] | None = None
         self.should_detach = False  #: whether the supervision ends with the open transaction
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
+
         self.keys = ForeignKeyGuard(executor, tracker.dialect, self.progress)
         self.is_like_sqlite = follows_sqlite(tracker.dialect)
         #: Whether the run is in a savepoint, or in a transaction begun after `configure()`.
@@ -98,6 +99,7 @@ class MigrationSupervisor:
         self.is_after_bare_begin = False
         #: Whether rows that the run has written prevent a commit for a second connection.
         self.protects_rows = False
+
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
@@ -107,6 +109,7 @@ class MigrationSupervisor:
         self._failure: tuple[str, str] | None = None  # why the run cannot continue, and a hint
         self._manual_begin = False  # whether the program sends BEGIN in place of the driver
         self._next_log = 0.0  # monotonic
+
         # About the open transaction:
         self.uncommitted = Uncommitted()
         self._open = _OpenTransaction()
@@ -123,16 +126,23 @@ class MigrationSupervisor:
     def start(self, lock: MigrationLock | None) -> Steps[None]:
         """Begin a run: wait for other runs, but not for writers."""
         yield from self._sync_state()
-        self.is_running, self._lock, self._failure = True, lock, None
-        self.has_work = self.has_committed = self.has_own_commit = False
+        self.is_running = True
+        self._lock = lock
+        self._failure = None
+        self.has_work = False
+        self.has_committed = False
+        self.has_own_commit = False
+
         transaction = self._transaction
         if transaction.is_open and transaction.may_have_written:
             self._callers_serial = transaction.serial
-            has_rows = self.uncommitted.has_revision_writes = not transaction.is_unlike_sqlite3
+            has_rows = not transaction.is_unlike_sqlite3
+            self.uncommitted.has_revision_writes = has_rows
             self.uncommitted.has_earlier_writes = has_rows and self.is_atomic_on_sqlite
         else:
             yield from self._suspend_transaction()  # the other run may need its write lock
         self._manual_begin = self._suspended is not None
+
         if lock is not None:
             yield from lock.acquire()
 
@@ -162,7 +172,8 @@ class MigrationSupervisor:
 
     def needs_autocommit(self, statement: Statement) -> Steps[bool]:
         """Return whether a statement would fail or have another result in the open transaction."""
-        kind, pragma = statement.kind, statement.pragma
+        kind = statement.kind
+        pragma = statement.pragma
         if self._is_in_user_savepoint:  # which is a transaction in autocommit mode too
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
@@ -179,6 +190,7 @@ class MigrationSupervisor:
         self._raise_if_failed()
         self._transaction.require_usable()
         yield from self.keys.before_commit()
+
         if self._lock is not None and self._lock.has_lease:
             yield from self._ensure_transaction()
             yield from self._lock.remove_lease()
@@ -190,10 +202,13 @@ class MigrationSupervisor:
 
     def abort(self) -> Steps[None]:
         """End a run that has failed. Roll it back, unless the caller's own writes would be lost."""
-        transaction, lock, suspended = self._transaction, self._lock, self._suspended
+        transaction = self._transaction
+        lock = self._lock
+        suspended = self._suspended
         if transaction.serial != self._callers_serial:
             yield "ROLLBACK"
-            self.progress.pending, self.keys.orphans = [], OrphanCheck()  # the error reports them
+            self.progress.pending = []  # the error reports them
+            self.keys.orphans = OrphanCheck()
             yield from self._sync_state()
             if self._executor.session.is_connected:
                 if lock is not None and lock.has_lease:
@@ -201,17 +216,21 @@ class MigrationSupervisor:
                 if self.has_committed:
                     with suppress(Error):
                         yield from self.tracker.resume()
+
                 self.keys.are_wanted = bool(self.keys.are_enforced)
                 yield from self._sync_state()
                 self._suspended = suspended
                 with suppress(Error):
                     yield from self._resume_transaction()
+
         self.progress.pending = []
         yield from self._end_run()
 
     def _end_run(self) -> Steps[None]:
-        lock, self._lock, self._suspended = self._lock, None, None
-        self.is_running, self.should_detach = False, True
+        lock, self._lock = self._lock, None
+        self._suspended = None
+        self.is_running = False
+        self.should_detach = True
         self.progress.current = None
         self.keys.end_run()
         if lock is not None:
@@ -246,6 +265,7 @@ class MigrationSupervisor:
         is_open = self._manual_begin or self.uncommitted.has_revision_writes
         if "autocommit" in options.given and "isolation_level" not in options.given:
             is_open |= options.autocommit is False  # with which `sqlite3` always has one
+
         is_nested = self._is_in_user_savepoint
         if statement.kind is Kind.SAVEPOINT and not is_nested:
             self._is_savepoint_on_sqlite = not is_open
@@ -255,7 +275,7 @@ class MigrationSupervisor:
 
     @property
     def commit_blocker(self) -> tuple[str, str] | None:
-        """The work that prevents `commit_early`, and a hint; None if it may commit."""
+        """The work that prevents `commit_early`, and a hint. It is None if it may commit."""
         if self._is_in_user_savepoint or (self.may_be_dry_run and not self.has_committed):
             return "a savepoint or a dry run", "run it outside of begin() and begin_nested()"
         if self._has_writes and self.protects_rows and not self.has_committed:
@@ -283,6 +303,7 @@ class MigrationSupervisor:
         if blocker := self.commit_blocker:
             problem = f"{reason}, so the run would have to commit {blocker[0]}"
             raise CommandError(self.fail(problem, blocker[1]))
+
         try:
             if for_writer and self.tracker.needs_sharing:
                 yield from self._ensure_transaction()
@@ -324,11 +345,13 @@ class MigrationSupervisor:
             self._has_ddl_in_savepoint = False
 
     def _roll_back_as_sqlite(self) -> Steps[None]:
-        for name in self._transaction.savepoints[:1]:
+        if self._transaction.savepoints:
+            name = self._transaction.savepoints[0]
             while self._transaction.savepoints:  # names may repeat
                 yield f"ROLLBACK TO {quoted(name)}"
                 yield f"RELEASE {quoted(name)}"
-            self.uncommitted.has_revision_writes, self.uncommitted.revision_rows = False, set()
+            self.uncommitted.has_revision_writes = False
+            self.uncommitted.revision_rows = set()
             yield from self._forget_schema(after_rollback=True)
 
     # -- hooks of the driver
@@ -374,7 +397,8 @@ class MigrationSupervisor:
     # -- statements
 
     def _run(self, statement: Statement, *, begins: bool) -> Steps[None]:
-        kind, transaction = statement.kind, self._transaction
+        kind = statement.kind
+        transaction = self._transaction
         if kind is Kind.ROLLBACK and self.limits_rollback:
             yield from self._roll_back_as_sqlite()
             return
@@ -382,8 +406,10 @@ class MigrationSupervisor:
             yield PROCEED
             yield from self.after_end()
             return
+
         yield from self._sync_state()
         self._raise_if_failed()
+
         pragma = statement.pragma
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
             yield from self._request_keys(on=pragma.is_on)
@@ -401,11 +427,13 @@ class MigrationSupervisor:
 
     def _pass_through(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement that changes neither rows nor tables."""
-        lock, transaction = self._lock, self._transaction
+        lock = self._lock
+        transaction = self._transaction
         if begins and (self.has_work or not self.is_running):  # by the option `begin`
             yield from self._ensure_transaction()
         elif lock is not None and lock.is_lease_due and not transaction.is_open:
             yield from lock.renew_and_commit()
+
         yield PROCEED
         if statement.kind is Kind.ROLLBACK_TO:
             yield from self._forget_schema(after_rollback=True)
@@ -416,7 +444,8 @@ class MigrationSupervisor:
     def _begin(self) -> Steps[None]:
         """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
         if not self.has_work:  # which needs no write lock, whatever the statement asks for
-            self._suspended, self._manual_begin = _Suspended(_BEGIN, ()), True
+            self._suspended = _Suspended(_BEGIN, ())
+            self._manual_begin = True
         elif not self._transaction.is_open:
             yield from self._ensure_transaction()
             self._open.is_explicit = True
@@ -431,13 +460,16 @@ class MigrationSupervisor:
         is_first_write &= not self._transaction.savepoints
         if is_first_write and self._open.must_be_kept and _OR_ROLLBACK.match(statement.text):
             yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
+
         is_autocommit = not (begins or self._transaction.is_open)
         is_autocommit &= self._suspended is None or self.has_work
         commits_now = is_autocommit and statement.kind is not Kind.SAVEPOINT
         keys = commits_now and (yield from self.keys.are_wanted_for(statement))
         yield from self._ensure_transaction(keys=keys)
         if is_autocommit:
-            self._open.is_explicit, self._open.is_savepoint = True, not commits_now
+            self._open.is_explicit = True
+            self._open.is_savepoint = not commits_now
+
         try:
             if self.progress.current is not None:
                 yield from self.tracker.suspend()
@@ -451,6 +483,7 @@ class MigrationSupervisor:
                 yield "ROLLBACK"
                 yield from self._sync_state()
             raise
+
         if statement.kind in _CHANGES:
             self.progress.wrote()
             # A revision may roll back its own rows. SQLite's driver would have committed its DDL.
@@ -461,7 +494,8 @@ class MigrationSupervisor:
 
     def _before_change(self, statement: Statement) -> Steps[None]:
         """Note what a statement is about to change, for the checks and for other connections."""
-        is_write, changes = statement.kind is Kind.WRITE, self.uncommitted
+        is_write = statement.kind is Kind.WRITE
+        changes = self.uncommitted
         if may_change_rows(statement):
             schema = yield from self.keys.read_schema()
             effects = schema.effects_of(statement.text)
@@ -476,8 +510,10 @@ class MigrationSupervisor:
             if is_write and not self.tracker.is_own:
                 changes.written |= tables
                 changes.assigned |= effects.columns
+
         if self.keys.are_wanted and not (self.keys.are_on or self.tracker.is_own):
             yield from self.keys.parents.before_copy_or_drop(self.keys.read_schema, statement)
+
         if statement.kind in _CHANGES and not is_write:
             self._has_ddl_in_savepoint = True
             changes.note_ddl(statement.text)
@@ -501,10 +537,12 @@ class MigrationSupervisor:
 
     def _ensure_transaction(self, *, keys: bool = False) -> Steps[None]:
         """Ensure that a supervised transaction is open, if possible with `foreign_keys=keys`."""
-        transaction, lock = self._transaction, self._lock
+        transaction = self._transaction
+        lock = self._lock
         is_first = self.is_running and not self.has_work
         if self._open.serial is not None and not is_first:
             return
+
         is_reusable = not self.is_running and self.keys.are_on == keys
         if transaction.is_open and (transaction.may_have_written or is_reusable):
             if transaction.is_concurrent:
@@ -526,10 +564,13 @@ class MigrationSupervisor:
             finally:
                 if not self.is_running and not transaction.is_open:
                     self._suspended = None
+
             if self._suspended is not None and (is_first or was_open):
                 self._open.is_savepoint = self._suspended.opening.kind is Kind.SAVEPOINT
                 yield from _create_savepoints(self._suspended.savepoints)
-        self._open.serial, self.has_work = transaction.serial, True
+
+        self._open.serial = transaction.serial
+        self.has_work = True
 
     def _keep_write_lock(self) -> Steps[None]:
         """Let no other writer into the caller's concurrent transaction any more."""
@@ -546,7 +587,8 @@ class MigrationSupervisor:
         if transaction.is_open and transaction.opening is not None:
             self._suspended = _Suspended(transaction.opening, tuple(transaction.savepoints))
             yield "ROLLBACK"
-            self._open.serial, self._open.must_be_kept = None, False
+            self._open.serial = None
+            self._open.must_be_kept = False
 
     def _resume_transaction(self) -> Steps[None]:
         """Begin the caller's suspended transaction again, with its savepoints."""
@@ -578,11 +620,15 @@ class MigrationSupervisor:
             yield "ROLLBACK"
             yield from self.after_end()
             raise
-        vacuum, self._open.must_be_kept, self.has_committed = self._open.vacuum, False, True
+
+        vacuum = self._open.vacuum
+        self._open.must_be_kept = False
+        self.has_committed = True
         self.has_own_commit |= reason is None
         self._last_lock = None
         self.progress.committed()
         yield from self._sync_state()
+
         if vacuum is not None:
             try:
                 yield vacuum
@@ -603,9 +649,11 @@ class MigrationSupervisor:
         yield from self.keys.read_setting()
         if self._open.serial is not None and self._open.serial != transaction.serial:
             self._report_rollback()
-            self._open, self._suspended = _OpenTransaction(), None
+            self._open = _OpenTransaction()
+            self._suspended = None
             self.keys.after_transaction()
-            self.uncommitted, self.tracker.has_suspended = Uncommitted(), False
+            self.uncommitted = Uncommitted()
+            self.tracker.has_suspended = False
         if transaction.state is TransactionState.IDLE:
             yield from self.keys.switch(on=self.keys.are_wanted)
 
