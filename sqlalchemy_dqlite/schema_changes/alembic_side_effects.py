@@ -43,6 +43,7 @@ def default_values(
         default: Any = item.default
         if default is None or default.is_sequence or column.find("AS"):
             continue
+
         if default.is_clause_element:
             sql = f"({_literal_sql(dialect, default.arg)})"
         elif connection is not None:
@@ -56,6 +57,7 @@ def default_values(
                 f"cannot fill {change.table.name}.{column.name} with --sql: its default is a"
                 " function. Run this revision without --sql, or pass a value as default"
             )
+
         stored = [_value_tokens(clause.text_from(1)) for clause in column.find("DEFAULT")]
         if column in change.table.columns and [_value_tokens(sql)] != (stored or [["NULL"]]):
             values[column] = sql
@@ -92,6 +94,7 @@ def remove_readded(
         seen.add(fold(name))
         if operation.method != "add_column" or column is None or not is_first:
             continue
+
         is_stored = stored is not None and stored.column(name) is not None
         may_exist = operation.options.get("if_not_exists")
         if is_stored and may_exist:
@@ -159,6 +162,7 @@ def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -
     is_integer = type(reflected_type(dialect, key.type)) is sa.INTEGER
     if not is_integer or "WITHOUT ROWID" in table.option_set:
         return
+
     non_integer = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
     if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {non_integer} LIMIT 1"):
         return

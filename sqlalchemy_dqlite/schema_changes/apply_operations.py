@@ -68,6 +68,7 @@ class Change:
         self._operations = operations
         self.columns = Columns(table.name, [column.name for column in table.columns], operations)
         self._indexes = {fold(index.name): index for index in indexes}
+
         #: Each with whether it may be missing, or may exist already.
         self.dropped_indexes: list[tuple[str, bool]] = []
         self.new_indexes: list[tuple[Index, bool]] = []
@@ -91,6 +92,7 @@ class Change:
         }
         self.table = table.renamed({fold(slot.key): self._names[slot] for slot in old})
         self._columns = dict(zip(old, self.table.columns, strict=True))
+
         pairs = list(zip(table.clauses(), (now for now, _ in self.table.clauses()), strict=True))
         self._aliases = {now: default_names(table, *before) for before, now in pairs}
         other_names = postgresql_names(table)
@@ -98,6 +100,8 @@ class Change:
             now: [name for name in (other_names.get(old), conventional.get(old.name or "")) if name]
             for (old, _), now in pairs
         }
+
+        # Each operation has a method of its name, such as `_add_column`.
         for operation, slot in zip(operations, self.columns.targets, strict=True):
             if slot is not None:
                 getattr(self, f"_{operation.method}")(slot, operation.args[1], operation.options)
@@ -113,7 +117,8 @@ class Change:
         """
         slots = [slot for slot in self.columns.slots if not slot.is_new]
         taken = {fold(slot.key) for slot in slots if slot.is_dropped}
-        early, late = {}, {}
+        early = {}
+        late = {}
         for number, slot in enumerate(slots):
             if not slot.is_dropped and slot.name != slot.key:
                 early[fold(slot.key)] = slot.name
@@ -136,17 +141,21 @@ class Change:
     def _add_column(self, slot: Slot, item: sa.Column[Any], options: dict[str, Any]) -> None:
         # Alembic's rebuild compiles a column as part of CREATE TABLE.
         make = compile_column if self._options else compile_added_column
-        column = self._columns[slot] = make(self._dialect, item)
+        column = make(self._dialect, item)
+        self._columns[slot] = column
         self.new_columns[column] = item
         if self._names[slot] != column.name:
             column.head = quoted(self._names[slot])
-        names, table = self.columns.outdated_names, self.table.name
+        names = self.columns.outdated_names
+        table = self.table.name
         column.clauses = [clause.renamed(names, table) for clause in column.clauses]
         self._insert_column(column, options.get("insert_before"), options.get("insert_after"))
+
         if item.primary_key and options.get("inline_primary_key"):
             column.put("PRIMARY", [Clause("PRIMARY KEY")])
         elif item.primary_key and not slot.is_dropped:
             self._new_key.append(column)
+
         # Alembic sends no operation for a key that it expects in the column's definition.
         keys = [key.constraint for key in item.foreign_keys]
         if options.get("inline_references") and len(keys) == 1:
@@ -191,11 +200,13 @@ class Change:
             self._set_type(column, to_instance(options["type_"]), options)
         elif options.get("dqlite_using") is not None:
             self.conversions.add(column, None, column.type, options)
+
         nullable = options.get("nullable")
         if nullable:
             column.put("NOT NULL", [])
         elif nullable is not None and not column.find("NOT NULL"):
             column.put("NOT NULL", [Clause("NOT NULL")])
+
         default = options.get("server_default", False)
         if isinstance(default, sa.Computed):
             copy = sa.Computed(default.sqltext, default.persisted)
@@ -216,6 +227,7 @@ class Change:
                 and not any(fold(column.name) in key for key in keys)
             )
         )
+
         new = stub_column(self._dialect, kind, primary_key=is_automatic)
         if new.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
             column.put("COLLATE", new.find("COLLATE"))
@@ -239,6 +251,7 @@ class Change:
             isinstance(each, sa.Enum) for each in (kind, to_instance(existing), *declared)
         )
         was_boolean = isinstance(reflected_type(self._dialect, column.type), sa.Boolean)
+
         for check, length in replaced_constraints.in_list_checks(self.table, column):
             # All that a database knows of an Enum: its column is as long as its longest value.
             was_enum = copy is None and normalized(column.type) == normalized(f"VARCHAR({length})")
@@ -282,6 +295,8 @@ class Change:
             return
         if not item.name:
             raise ValueError("Constraint must have a name")
+
+        # A stored name comes first, then a default name, then PostgreSQL's or a convention's.
         name = fold(cast("str", item.name))
         clauses = [clause for clause, _ in self.table.clauses()]
         hits = [clause for clause in clauses if fold(clause.name or "") == name]
@@ -289,14 +304,20 @@ class Change:
             hits = hits or [c for c in clauses if name in map(fold, names.get(c, ()))]
         if not hits and not options.get("if_exists"):
             raise ValueError(f"No such constraint: '{item.name}'; {self._choices(clauses)}")
+
         drops = [each.args[0].name for each in self._operations if each.method == "drop_constraint"]
         if len({clause.meaning for clause in hits if clause.name is None}) > drops.count(item.name):
             raise ValueError(f"'{item.name}' may mean several constraints; {self._choices(hits)}")
-        for clause in hits[:1] if drops.count(item.name) > 1 else hits:
+        if drops.count(item.name) > 1:  # each of these operations drops one
+            hits = hits[:1]
+        for clause in hits:
             self.table.exchange(clause)
 
     def _choices(self, clauses: Sequence[Clause]) -> str:
-        names = [name for c in clauses for name in self._aliases.get(c) or [c.name or ""] if name]
+        names: list[str] = []
+        for clause in clauses:
+            known = self._aliases.get(clause) or [clause.name or ""]
+            names += [name for name in known if name]
         return f"those of {self.table.name} are called: {', '.join(dict.fromkeys(names)) or 'none'}"
 
     def _drop_matching_check(self, model: Clause | None) -> None:
@@ -330,9 +351,8 @@ class Change:
         name = str(item.name)
         others = [pair for pair in self.new_indexes if fold(pair[0].name) != fold(name)]
         # Alembic's rebuild drops the old index, even if the new one is created first.
-        if len(others) < len(self.new_indexes) and not (
-            self._options and fold(name) in self._indexes
-        ):
+        drops_old = self._options and fold(name) in self._indexes
+        if len(others) < len(self.new_indexes) and not drops_old:
             self.new_indexes = others
         else:
             self._indexes.pop(fold(name), None)
@@ -348,12 +368,14 @@ class Change:
         self.table.columns = [c for c in self.table.columns if fold(c.name) not in dropped]
         if not self.table.columns:
             raise CommandError(f"cannot drop all columns of {self.table.name}; drop the table")
+
         for clause, column in list(self.table.clauses(*_CONSTRAINTS, "AS")):
             used = {fold(name) for name in columns_of(clause, column)}
             if clause.kind == "FOREIGN" and fold(clause.parent[0]) == fold(self.table.name):
                 used |= {fold(unquoted(token)) for token in clause.parent[1]}
             if used & dropped.keys():
                 self._adapt_clause(clause, column, used, dropped)
+
         keys = {fold(slot.key): slot.key for slot in slots if not slot.is_new}
         for key in self._replaced.values():
             del keys[fold(key)]
@@ -363,6 +385,7 @@ class Change:
                 may_drop = index.has_expression or self._follows_copy
                 self._on_drop(f"index {index.name}", used, keys, may_drop)
                 self.dropped_indexes.append((index.name, False))
+
         if self._new_key and not self.table.primary_key:
             listed = ", ".join(column.head for column in self._new_key)
             self.table.constraints.append(Clause(f"PRIMARY KEY ({listed})", "\n\t"))
@@ -414,7 +437,7 @@ class Change:
 
 
 def _key_without(key: Clause, dropped: dict[str, str]) -> list[Clause]:
-    """The primary key without some columns; nothing if none is left."""
+    """Return the primary key without some columns, or nothing if none is left."""
     listed = items(next(parentheses(key.body)))
     kept = [
         key.text[item[0].start : item[-1].end]

@@ -45,7 +45,8 @@ class _BatchWithConvention(ModifyTableOps):
     def __init__(self, change: ModifyTableOps, has_parent: bool) -> None:
         super().__init__(change.table_name, change.ops, schema=change.schema)
         _register_renderer()
-        table, columns = "%(table_name)s", ["%(column_0_N_name)s"]
+        table = "%(table_name)s"
+        columns = ["%(column_0_N_name)s"]
         parent = "%(referred_table_name)s" if has_parent else None
         self.convention = {
             "fk": default_name("FOREIGN", table, columns, parent),
@@ -74,6 +75,7 @@ class AutogenerateImpl(SQLiteImpl):
         super().__init__(*args, **kwargs)
         self._kinds: dict[str | None, TableKinds] = {}
         self._unique_names: set[str] = set()  # given to constraints that are stored without one
+
         options = self.context_opts
         # Batches also run on plain SQLite. For env.py, `alembic_plugin` notes another choice.
         default = options.get("script") is not None or options.get("render_as_batch", True)
@@ -119,7 +121,8 @@ class AutogenerateImpl(SQLiteImpl):
 
     def _is_virtual(self, table: str | None, schema: str | None) -> bool:
         """Whether a table is a virtual one, or a shadow table of one."""
-        kinds, name = self._table_kinds(schema), fold(table or "")
+        kinds = self._table_kinds(schema)
+        name = fold(table or "")
         return name in kinds.virtual or name in kinds.shadows
 
     def _table_kinds(self, schema: str | None) -> TableKinds:
@@ -166,6 +169,7 @@ class AutogenerateImpl(SQLiteImpl):
         ]
         parents = self._parents([key for _, key in pairs if isinstance(key, CreateForeignKeyOp)])
         has_parent = any(len(tables) > 1 for tables in parents.values())
+
         drops_unnamed = False
         for operation, key in pairs:
             name = getattr(operation, "constraint_name", "")
@@ -184,10 +188,14 @@ class AutogenerateImpl(SQLiteImpl):
         parents = defaultdict(set)
         for key in keys:
             parents[tuple(map(fold, key.local_cols))].add(fold(key.referent_table))
-        for key in keys[:1]:
+        if keys:
+            key = keys[0]
             table = self._catalog(key.kw.get("source_schema")).definition(key.source_table)
-            for clause, column in table.clauses("FOREIGN") if table else ():
-                parents[tuple(map(fold, columns_of(clause, column)))].add(fold(clause.parent[0]))
+            if table:
+                for clause, column in table.clauses("FOREIGN"):
+                    parents[tuple(map(fold, columns_of(clause, column)))].add(
+                        fold(clause.parent[0])
+                    )
         return parents
 
     def correct_for_autogen_constraints(
@@ -207,11 +215,13 @@ class AutogenerateImpl(SQLiteImpl):
         """
         if not super().compare_type(inspector_column, metadata_column):
             return False
+
         table: Table | None = inspector_column.table
         stored = None if table is None else self._catalog(table.schema).definition(table.name)
         column = stored.column(inspector_column.name) if stored else None
         if column is None:
             return True
+
         declared_as = self.dialect.type_compiler_instance.process
         expected = declared_as(metadata_column.type, type_expression=metadata_column)
         return normalized(parse_column(f"c {expected}").type) != normalized(column.type)
@@ -235,6 +245,7 @@ class AutogenerateImpl(SQLiteImpl):
                 return False
             if isinstance(stored_type(metadata_column.type, self.dialect), Boolean):
                 return True  # Alembic would take the text 'false', which is read as True, for false
+
         unescaped = stored and re.sub("(?<=.)''(?=.)", "'", stored)
         return all(
             super(AutogenerateImpl, self).compare_server_default(

@@ -59,6 +59,7 @@ class Batch:
         self._options = options if options and _alembic_would_rebuild(options) else None
         if options and not self._options:
             _warn_of_unused(options)
+
         connection = None if impl.as_sql else impl.bind
         if connection is not None:
             translated = connection.get_execution_options().get("schema_translate_map") or {}
@@ -67,6 +68,7 @@ class Batch:
         temporary = Catalog(connection, internals.executor_of(impl), "temp")
         if schema is None and temporary.objects("table", table=table):
             self._catalog = temporary
+
         self._suspended = SuspendedDependents(self._catalog)
         #: Whether the definition is a guess, which is not enough for a rebuild.
         self._is_stub = False
@@ -78,7 +80,8 @@ class Batch:
         """Make all changes, or none."""
         stored = self._catalog.definition(self._name)
         has_copy = self._options and self._options.copy_from is not None
-        for operations in [self._operations] if stored or has_copy else rounds(self._operations):
+        groups = [self._operations] if stored or has_copy else rounds(self._operations)
+        for operations in groups:
             self._operations = operations
             self._apply(stored)
 
@@ -90,10 +93,12 @@ class Batch:
         dropped = {fold(name) for name, _ in change.dropped_indexes}
         is_tracked = not self._impl.as_sql and catalog.schema in (None, "main")
         tracking = self._impl.tracking(self._name, self._options) if is_tracked else nullcontext()
+
         with catalog.savepoint(), tracking:
             for name, may_be_missing in change.dropped_indexes:
                 self._drop_index(name, may_be_missing)
             self._rename(stored or table, early)
+
             old = catalog.definition(self._name) or table.renamed(early)
             self._suspended.add(self._name, [s.key for s in change.columns.slots if s.is_dropped])
             if not self._try_in_place(old, change):
@@ -102,24 +107,29 @@ class Batch:
                 else:
                     indexes = catalog.indexes(self._name)
                 self._rebuild(old, change, indexes)
+
             self._rename(change.target(), late)
             self._suspended.restore(late)
             self._log_preserved(change)
             change.conversions.warn_of_unreadable(catalog, change.table)
             if self._impl.as_sql and self._options and self._options.copy_from is not None:
                 self._impl.copied_tables.add(fold(self._name))
+
             for index, may_exist in change.new_indexes:
                 head = "INDEX IF NOT EXISTS " if may_exist else "INDEX "
                 catalog.create(index.sql.replace("INDEX ", head, 1))
 
     def _change(self, table: Definition, indexes: list[Index], stored: Definition | None) -> Change:
         """Apply the operations and the arguments to the definition."""
-        dialect, catalog, options = self._impl.dialect, self._catalog, self._options
+        dialect = self._impl.dialect
+        catalog = self._catalog
+        options = self._options
         if options and not self._is_stub:
             side_effects.remove_readded(dialect, catalog, table, stored, self._operations)
         change = Change(
             dialect, table, indexes, self._operations, options, self._conventional, stored
         )
+
         if options:
             batch_arguments.apply_table_args(options, change)
             self._defaults = side_effects.default_values(dialect, catalog.connection, change)
@@ -142,7 +152,8 @@ class Batch:
 
     def _initial_table(self, stored: Definition | None) -> tuple[Definition, list[Index]]:
         """Return the definition that the operations apply to, and its indexes."""
-        options, indexes = self._options, self._catalog.indexes(self._name)
+        options = self._options
+        indexes = self._catalog.indexes(self._name)
         if options and options.copy_from is not None and (stored or self._impl.as_sql):
             table, listed = batch_arguments.copied(options, stored)
             if stored is None:
@@ -150,6 +161,7 @@ class Batch:
             side_effects.warn_of_omitted_columns(self._catalog, table, stored)
             self._operations[:0] = batch_arguments.index_operations(options, stored, table, indexes)
             return table, indexes
+
         if stored is None:
             is_online = not self._impl.as_sql
             if (
@@ -160,6 +172,7 @@ class Batch:
                 raise NoSuchTableError(self._name)
             self._is_stub = True
             return stub_table(self._impl.dialect, self._name, self._operations), []
+
         table = stored.renamed({})
         if options:
             batch_arguments.apply_reflect_args(options, table)
@@ -195,8 +208,9 @@ class Batch:
         try:
             if self._recreate == "always":
                 raise NeedsRebuildError('follow recreate="always"')
-            for column in filter(change.conversions.converts, change.table.columns):
-                raise NeedsRebuildError(f"change the type of {column.name}")
+            for column in change.table.columns:
+                if change.conversions.converts(column):
+                    raise NeedsRebuildError(f"change the type of {column.name}")
             for column in self._defaults:
                 raise NeedsRebuildError(f"fill the new column {column.name} with its default")
             self._change_in_place(old, change.target())
@@ -219,11 +233,13 @@ class Batch:
             self._impl.before_rebuild(old.name)
         if self._options and any(each.method == "drop_constraint" for each in self._operations):
             change.remember_default_names()
+
         new = change.target()
         columns = dict(zip(change.table.columns, new.columns, strict=True))
         values = change.conversions.values(self._catalog, old, new, columns, change.renames[0])
         _warn_of_stale_indexes(self._catalog, old, new, values)
         values |= {columns[column].name: sql for column, sql in self._defaults.items()}
+
         aborts = is_strict(self._impl.dialect)
         try:
             rebuild(self._catalog, old, new, indexes, values, aborts=aborts)
@@ -250,6 +266,7 @@ class Batch:
             for column in new.columns:
                 if column.source is None and in_place.needs_empty_table(column):
                     raise NeedsRebuildError(f"compute the values of the new column {column.name}")
+
         with self._catalog.savepoint(), self._suspended.reset_on_error():
             for step in steps:
                 self._run_step(step)
@@ -272,6 +289,7 @@ class Batch:
                     raise IntegrityError(error.statement, None, cause) from None
                 # Unlike the CHECK of a table, ADD CHECK also refuses rows for which it is NULL.
                 raise NeedsRebuildError("add a CHECK that is NULL for some rows") from error
+
             is_final = (
                 self._is_stub or self._recreate == "never" or message_of(error).startswith(_FATAL)
             )
@@ -305,7 +323,8 @@ def _warn_of_stale_indexes(
     catalog: Catalog, old: Definition, new: Definition, converted: Collection[str]
 ) -> None:
     """Log the full-text tables that would find wrong rows, since a rebuild runs no triggers."""
-    key, former = new.rowid_column, old.rowid_column
+    key = new.rowid_column
+    former = old.rowid_column
     has_new_rowids = (
         key is not None
         and key.source is not None
@@ -313,6 +332,7 @@ def _warn_of_stale_indexes(
     )
     if not (has_new_rowids or converted):
         return
+
     for virtual in catalog.virtual_tables_on(old.name):
         if has_new_rowids or any(fold(name) in names_in(virtual.sql) for name in converted):
             log.warning(

@@ -51,6 +51,7 @@ def index_operations(
     """Make the stored indexes agree with `copy_from`. Those that it does not mention stay."""
     dropped = [column.name for column in stored.columns if copy.column(column.name) is None]
     operations = _drop_indexes(indexes, dropped)
+
     remaining = {fold(index.name): index for index in indexes if not _uses(index, dropped)}
     for item in batch.copy_from.indexes:
         if internals.is_from_column_flag(item):  # as in Alembic, `Column(index=True)` creates none
@@ -91,12 +92,12 @@ def apply_reflect_args(batch: BatchOperationsImpl, table: Definition) -> None:
     defaults = {"listeners": [("column_reflect", batch.impl.autogen_column_reflect)]}
     if not batch.reflect_args and batch.reflect_kwargs == defaults:
         return
-    plain, custom = (
-        _reflect(batch, (), defaults),
-        _reflect(batch, batch.reflect_args, batch.reflect_kwargs),
-    )
+
+    plain = _reflect(batch, (), defaults)
+    custom = _reflect(batch, batch.reflect_args, batch.reflect_kwargs)
     for column in table.columns:
-        before, after = plain.column(column.name), custom.column(column.name)
+        before = plain.column(column.name)
+        after = custom.column(column.name)
         if before is None or after is None:
             continue
         if normalized(before.type) != normalized(after.type):
@@ -104,6 +105,7 @@ def apply_reflect_args(batch: BatchOperationsImpl, table: Definition) -> None:
         for kind in ("NOT NULL", "DEFAULT", "COLLATE", "AS", "CHECK"):
             if [c.meaning for c in before.find(kind)] != [c.meaning for c in after.find(kind)]:
                 column.put(kind, after.find(kind))
+
     _override_constraints(table, plain, custom)
     overridden = {fold(c.name) for c in batch.reflect_args if isinstance(c, sa.Column)}
     added = [clause for clause, _ in table.clauses() if _is_new(clause, plain, custom)]
@@ -124,6 +126,7 @@ def _override_constraints(table: Definition, plain: Definition, custom: Definiti
         if _is_new(clause, plain, custom):
             remove_keys(table, clause, custom.constraints)
             table.add(clause)
+
     remaining = {(clause.name, clause.meaning) for clause in custom.constraints}
     for key in plain.constraints:
         if (key.name, key.meaning) in remaining:
@@ -164,6 +167,7 @@ def apply_table_args(batch: BatchOperationsImpl, change: Change) -> None:
     table = change.table
     if batch.partial_reordering:
         change.reorder(batch.partial_reordering)
+
     if batch.table_args:
         # Stubs for the columns that the arguments may name, by an old name or a new one.
         names = {name for slot in change.columns.final for name in (slot.key, slot.name)}
@@ -173,6 +177,7 @@ def apply_table_args(batch: BatchOperationsImpl, change: Change) -> None:
         extra, indexes = compile_table(batch.impl, stub, batch.table_args)
         for column in extra.columns[len(columns) :]:
             _put_column(change, column, batch.table_args)
+
         added = [change.add(clause) for clause in extra.constraints]
         covered = {name for c in added if c.kind == "CHECK" for name in used_by(c)}
         if batch.copy_from is None:
@@ -181,13 +186,15 @@ def apply_table_args(batch: BatchOperationsImpl, change: Change) -> None:
             remove_keys(table, clause, change.added)
         for index in indexes:
             change.add_index(index, may_exist=True)
+
     _set_options(table, batch.table_kwargs)
 
 
 def _put_column(change: Change, column: Column, arguments: Sequence[SchemaItem]) -> None:
     old = change.table.column(column.name)
     if old is not None:
-        old.type, old.clauses = column.type, column.clauses
+        old.type = column.type
+        old.clauses = column.clauses
         return
     new = replace(column, source=None, lead="\n\t")
     change.table.columns.append(new)
@@ -208,6 +215,7 @@ def _set_options(table: Definition, options: dict[str, Any]) -> None:
             enabled = enabled | {text} if bool(value) is if_set else enabled - {text}
     if enabled != table.option_set:
         table.options = " " + ", ".join(sorted(enabled))
+
     autoincrement = _option(options, "autoincrement")
     if autoincrement is not None and bool(autoincrement) != table.is_autoincrement:
         _set_autoincrement(table, bool(autoincrement))
@@ -215,7 +223,10 @@ def _set_options(table: Definition, options: dict[str, Any]) -> None:
 
 def drop_invalid_autoincrement(table: Definition) -> None:
     """Remove AUTOINCREMENT from a key that is no longer the rowid, where SQLite refuses it."""
-    for key, _ in list(table.clauses("PRIMARY")) if table.rowid_column is None else ():
+    if table.rowid_column is not None:
+        return
+
+    for key, _ in list(table.clauses("PRIMARY")):
         for before, token in pairwise(key.body):
             if token.upper == "AUTOINCREMENT":
                 table.exchange(
@@ -228,9 +239,15 @@ def _set_autoincrement(table: Definition, is_on: bool) -> None:
     column = table.rowid_column
     if column is None or table.is_autoincrement == is_on:
         return
+
     key, _ = next(table.clauses("PRIMARY"))
     conflict = next((n for n, token in enumerate(key.body) if token.upper == "CONFLICT"), None)
     words = [f"CONSTRAINT {quoted(key.name)}"] if key.name else []
-    words += ["PRIMARY KEY", *([f"ON CONFLICT {key.body[conflict + 1].text}"] if conflict else ())]
+    words.append("PRIMARY KEY")
+    if conflict:
+        words.append(f"ON CONFLICT {key.body[conflict + 1].text}")
+    if is_on:
+        words.append("AUTOINCREMENT")
+
     table.exchange(key)
-    column.put("PRIMARY", [Clause(" ".join([*words, "AUTOINCREMENT"] if is_on else words))])
+    column.put("PRIMARY", [Clause(" ".join(words))])

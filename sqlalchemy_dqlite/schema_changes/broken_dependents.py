@@ -73,9 +73,11 @@ class Dependents:
     def _compare(self) -> None:
         objects = {(row[0], fold(row[1])): SchemaRow(*row) for row in self._run(_SCHEMA)}
         strings = {key: names for key, names in self._strings.items() if key in objects}
+
         broken = []
         for key in _affected(self._objects, objects, self._names_in):
-            entry, before = objects[key], strings.pop(key, None)
+            entry = objects[key]
+            before = strings.pop(key, None)
             try:
                 strings[key] = self._validate(entry)
                 if before is not None:
@@ -83,6 +85,7 @@ class Dependents:
             except _BrokenError as reason:
                 if self._is_error(entry, str(reason), has_worked=before is not None):
                     broken.append(f"{entry.kind} {entry.name} ({reason})")
+
         if broken:
             more = f" and {len(broken) - _MAX_NAMED} more" if len(broken) > _MAX_NAMED else ""
             refuse(
@@ -91,7 +94,8 @@ class Dependents:
                 "Drop each of these in the revision, and create it again to match the changed"
                 " tables",
             )
-        self._objects, self._strings = objects, strings
+        self._objects = objects
+        self._strings = strings
 
     def _is_error(self, entry: SchemaRow, reason: str, *, has_worked: bool) -> bool:
         """Whether a broken object fails the migration. If not, do with it what SQLite would."""
@@ -101,6 +105,7 @@ class Dependents:
         if entry.kind == "trigger" and fold(entry.name) in tracker.kept:
             self._run(tracker.drop_broken(entry.name, reason))
             return False
+
         depends = entry.kind != "table" and tracker.changed_tables & self._names_in(entry.sql)
         if depends and "column" in reason:  # SQLite's ALTER TABLE refuses that too
             return has_worked
@@ -116,7 +121,8 @@ class Dependents:
             self._query(f"SELECT * FROM main.{quoted(entry.name)} LIMIT 1")  # noqa: S608
             return set()
         strings: set[str] = set()
-        for statement in _view_probes(entry) if entry.kind == "view" else _trigger_probes(entry):
+        probes = _view_probes(entry) if entry.kind == "view" else _trigger_probes(entry)
+        for statement in probes:
             strings |= self._compile(statement)
         if entry.kind == "trigger":
             self._validate_event(entry)
@@ -175,11 +181,13 @@ def _affected(
     changed = {entry for _, entry in before.items() ^ after.items()}
     if not changed:
         return []
+
     dependents = defaultdict(list)
     for key, entry in after.items():
         if entry.kind in ("view", "trigger") or _has_content_table(entry):
             for name in names_of(entry.sql):
                 dependents[name].append(key)
+
     affected: set[tuple[str, str]] = set()
     names = [fold(entry.table) for entry in changed]
     while names:
@@ -195,9 +203,11 @@ def _has_content_table(entry: SchemaRow) -> bool:
 
 def _compare_strings(old: str, were_strings: set[str], new: str, are_strings: set[str]) -> None:
     """Raise `_BrokenError` if a double-quoted name of a column has become a string."""
-    before, after = single_tokens(old), single_tokens(new)
+    before = single_tokens(old)
+    after = single_tokens(new)
     columns = {unquoted(token) for token in before if is_double_quoted(token)} - were_strings
     lost = columns & are_strings
+
     # ALTER TABLE rewrites such names with single quotes, in all views and triggers.
     if len(before) == len(after):
         lost |= columns & {
@@ -228,6 +238,7 @@ def _trigger_probes(trigger: SchemaRow) -> Iterator[str]:
         and tokens[n + 1].upper
         in ("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE", "WITH", "VALUES")
     )
+
     when = next((n for n in range(begin) if tokens[n].upper == "WHEN"), None)
     if when is not None:
         yield "SELECT " + _outside_trigger(trigger, tokens[when + 1 : begin])
@@ -237,9 +248,12 @@ def _trigger_probes(trigger: SchemaRow) -> Iterator[str]:
 
 def _outside_trigger(trigger: SchemaRow, tokens: Sequence[Token]) -> str:
     """Return the text of `tokens` with stubs for NEW, OLD and RAISE."""
-    changes, number = [], 0
+    changes = []
+    number = 0
     while number < len(tokens) - 2:
-        token, following, last = tokens[number], tokens[number + 1].text, number + 2
+        token = tokens[number]
+        following = tokens[number + 1].text
+        last = number + 2
         if following == "." and fold(unquoted(token)) in ("new", "old"):
             row = f"main.{quoted(trigger.table)} AS {token.text}"
             text = f"(SELECT {token.text}.{tokens[last].text} FROM {row})"  # noqa: S608

@@ -68,7 +68,7 @@ class Catalog:
         self._send(Verbatim(sql))
 
     def rows(self, sql: str) -> list[Any]:
-        """Return the rows of a query; none offline."""
+        """Return the rows of a query. Offline there are none."""
         if self.connection is None:
             return []
         return [tuple(row) for row in self.connection.exec_driver_sql(sql)]
@@ -85,7 +85,7 @@ class Catalog:
         return [entry for entry in self._cache[table] if entry.kind in kinds]
 
     def definition(self, table: str) -> Definition | None:
-        """Return the stored definition of a table; None if it is missing or virtual."""
+        """Return the stored definition of a table, or None if it is missing or virtual."""
         for entry in self.objects("table", table=table):
             if entry.sql.upper().startswith("CREATE TABLE"):
                 return Definition.parse(entry.name, entry.sql)

@@ -84,15 +84,18 @@ class Columns:
         return {old: new for old, new in self.final_names.items() if old not in current}
 
     def _resolve(self, operation: Operation) -> Slot | None:
-        name, options = operation.column_name, operation.options
+        name = operation.column_name
+        options = operation.options
         if name is None:
             return None
+
         if operation.method == "add_column":
             exists = any(fold(s.name) == fold(name) and not s.is_dropped for s in self.slots)
             if exists and options.get("if_not_exists"):
                 return None
             self.slots.append(Slot(name, name, is_new=True))
             return self.slots[-1]
+
         slot = self.find(name, to_rename=options.get("name") is not None)
         if slot is None:
             if options.get("if_exists"):

@@ -43,8 +43,11 @@ def compile_added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
             f"cannot add {item.table.name}.{item.name}: @compiles(AddColumn) must return one"
             f" ALTER TABLE ... ADD COLUMN, not {sql!r}. Run other statements with op.execute()"
         )
+
     at = words.index("ADD") + 1
-    return parse_column(sql[tokens[at + (words[at] == "COLUMN")].start :].rstrip("; \n"))
+    if words[at] == "COLUMN":
+        at += 1
+    return parse_column(sql[tokens[at].start :].rstrip("; \n"))
 
 
 def default_of(
@@ -73,7 +76,7 @@ def stub_column(
 
 
 def compile_constraint(dialect: Dialect, item: sa.Constraint) -> Clause | None:
-    """Compile a constraint. None if SQLite has no use for it, as for a key to another schema."""
+    """Compile a constraint. Return None if SQLite cannot use it, like a key to another schema."""
     compiler = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
     if not internals.is_created(item, compiler):
         return None
@@ -101,7 +104,7 @@ def compile_index(dialect: Dialect, item: sa.Index) -> Index:
 def compile_table(
     impl: DefaultImpl, item: sa.Table, extra: Sequence[SchemaItem] = ()
 ) -> tuple[Definition, list[Index]]:
-    """Compile a table, with `extra` columns and constraints; also the indexes among those."""
+    """Compile a table with `extra` columns and constraints, and the indexes among those."""
     # Alembic's copy has stubs for the parents of the table's keys, but not for those in `extra`.
     copy = internals.copied_table(impl, item, extra)
     for key in copy.foreign_keys:
@@ -111,6 +114,7 @@ def compile_table(
             *schema, parent, name = key.target_fullname.split(".")
             stub = sa.Table(parent, copy.metadata, schema=".".join(schema) or None)
             stub.append_column(sa.Column(name, sa.Integer))
+
     definition = Definition.parse(item.name, str(CreateTable(copy).compile(dialect=impl.dialect)))
     copy.name = item.name
     return definition, [compile_index(impl.dialect, each) for each in copy.indexes]

@@ -26,7 +26,10 @@ def default_name(kind: str, table: str, columns: Iterable[str], parent: str | No
 
     `parent` tells apart several foreign keys of the same columns.
     """
-    return "_".join((_PREFIXES[kind], table, *columns, *([parent] if parent else ())))
+    parts = [_PREFIXES[kind], table, *columns]
+    if parent:
+        parts.append(parent)
+    return "_".join(parts)
 
 
 def default_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
@@ -65,9 +68,13 @@ def postgresql_names(table: Definition) -> dict[Clause, str]:
 
 def _shortened(table: str, columns: str, suffix: str) -> str:
     """Join the parts of a name. PostgreSQL shortens the longer one until the whole fits."""
-    first, second = table.encode(), columns.encode()
+    first = table.encode()
+    second = columns.encode()
     while len(first) + len(second) + len(suffix) + 1 + bool(columns) > _MAX_POSTGRESQL_NAME:
-        first, second = (first[:-1], second) if len(first) > len(second) else (first, second[:-1])
+        if len(first) > len(second):
+            first = first[:-1]
+        else:
+            second = second[:-1]
     parts = first.decode(errors="ignore"), second.decode(errors="ignore"), suffix
     return "_".join(filter(None, parts))
 
@@ -121,6 +128,7 @@ def _conventional_name(
     columns = [table.column(name) for name in columns_of(clause, column)]
     names = [each.name for each in columns if each is not None]
     stub = sa.Table(table.name, metadata, *(sa.Column(c.name) for c in table.columns))
+
     item: sa.Constraint
     if clause.kind == "FOREIGN":
         parent, listed = clause.parent
@@ -131,8 +139,11 @@ def _conventional_name(
         item = sa.ForeignKeyConstraint(names, [other.c[name] for name in referred])
     elif clause.kind == "CHECK":
         item = sa.CheckConstraint("1")
+    elif clause.kind == "UNIQUE":
+        item = sa.UniqueConstraint(*names)
     else:
-        item = (sa.UniqueConstraint if clause.kind == "UNIQUE" else sa.PrimaryKeyConstraint)(*names)
+        item = sa.PrimaryKeyConstraint(*names)
+
     try:
         stub.append_constraint(item)
     except InvalidRequestError:  # the convention is only for constraints that have a name

@@ -67,6 +67,7 @@ class SchemaImpl(AutogenerateImpl):
         self._added_with_column = [
             c for c in constraints if not isinstance(c, PrimaryKeyConstraint)
         ]
+
         operations = [Operation("add_column", (table_name, column), kw)]
         for each in self._added_with_column:
             if follows_sqlite(self.dialect) and internals.is_type_bound(each):
@@ -127,6 +128,7 @@ def _calls_overrides(batch: BatchOperationsImpl) -> bool:
     overridden = names & {method for method, _, _ in batch.batch}
     if batch.recreate != "always" and not batch.impl.requires_recreate_in_batch(batch):
         return bool(overridden)
+
     if unused := sorted(overridden | (names & _CALLED_BY_REBUILD)):
         log.warning(
             "the batch of %s does not call %s of %s. Make such changes outside the batch",
@@ -152,14 +154,14 @@ def _wrap_batch_mode() -> None:
         if not isinstance(self.impl, SchemaImpl) or _calls_overrides(self):
             original(self, *args, **kwargs)
             return
+
         operations = [Operation(*each) for each in self.batch]
         if operations or self.recreate == "always":
             connection = None if self.impl.as_sql else self.impl.connection
-            with (
-                nullcontext()
-                if not connection or connection.in_transaction()
-                else connection.begin()
-            ):
+            transaction: AbstractContextManager[object] = nullcontext()
+            if connection and not connection.in_transaction():
+                transaction = connection.begin()
+            with transaction:
                 Batch(self.impl, self.table_name, self.schema, operations, self).run()
 
     BatchOperationsImpl.flush = flush  # type: ignore[method-assign]

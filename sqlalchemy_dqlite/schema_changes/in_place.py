@@ -10,8 +10,10 @@ from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold, normalized, parentheses
 
-#: Versions of SQLite that can drop a column (safely), and add and drop NOT NULL and CHECK.
-DROPS_COLUMNS, ALTERS_CONSTRAINTS = (3, 35, 5), (3, 53)
+#: The first version of SQLite that can drop a column safely.
+DROPS_COLUMNS = (3, 35, 5)
+#: The first that can add and drop NOT NULL and CHECK.
+ALTERS_CONSTRAINTS = (3, 53)
 
 
 class NeedsRebuildError(Exception):
@@ -49,14 +51,17 @@ def plan(old: Definition, new: Definition, version: tuple[int, ...]) -> Plan:
         raise NeedsRebuildError("change the order of columns")
     if old.option_set != new.option_set:
         raise NeedsRebuildError("change STRICT or WITHOUT ROWID")
+
     drops, adds = _constraint_steps(old, None, old.constraints, new.constraints)
     for source, target in zip(before, kept, strict=True):
         if normalized(source.type) != normalized(target.type):
             raise NeedsRebuildError(f"change the type of {target.name}")
         more_drops, more_adds = _constraint_steps(old, target, source.clauses, target.clauses)
-        drops, adds = drops + more_drops, adds + more_adds
+        drops += more_drops
+        adds += more_adds
     if (drops or adds) and version < ALTERS_CONSTRAINTS:
         raise NeedsRebuildError("change a constraint before SQLite 3.53")
+
     # From the last to the first, since a computed column mostly follows the ones it uses.
     for column in reversed([column for column in old.columns if column not in before]):
         if version < DROPS_COLUMNS or column.find("PRIMARY") or column.find("UNIQUE"):
@@ -92,6 +97,7 @@ def _with_inline_constraints(table: Definition) -> Definition:
         column = used.pop() if len(used) == 1 else None
         if column is None or column.source is not None or clause.kind not in ("CHECK", "FOREIGN"):
             continue
+
         text = clause.text
         if clause.kind == "FOREIGN":
             at = next(n for n, token in enumerate(clause.body) if token.upper == "REFERENCES")
@@ -105,8 +111,10 @@ def _constraint_steps(
     table: Definition, column: Column | None, old: Sequence[Clause], new: Sequence[Clause]
 ) -> tuple[list[Step], list[Step]]:
     """The statements that remove and that add clauses of a column, or constraints of the table."""
-    drops, adds = [], []
+    drops = []
+    adds = []
     names = [fold(clause.name) for clause, _ in table.clauses() if clause.name]
+
     for clause in _missing(old, new):
         if clause.kind == "NOT NULL" and column is not None:
             drops.append(Step(f"ALTER COLUMN {column.head} DROP NOT NULL"))
@@ -114,6 +122,7 @@ def _constraint_steps(
             drops.append(Step(f"DROP CONSTRAINT {quoted(clause.name)}"))
         else:
             raise NeedsRebuildError(f"remove {_describe(clause, column)}")
+
     for clause in _missing(new, old):
         if clause.kind == "NOT NULL" and column is not None:
             failure = f"NOT NULL constraint failed: {table.name}.{column.name}"

@@ -51,11 +51,13 @@ def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None
                 f"cannot change {table}: a batch on dqlite does not support the operation"
                 f" {method}. Call it outside the batch, or write its SQL with op.execute()"
             )
+
         for keyword, value in options.items():
             # `existing_*` only describes the column, and the stored definition does that better.
             is_known = keyword in ("schema", *_KEYWORDS[method]) or keyword.startswith("existing_")
             if value is None or is_known or keyword.startswith(_OTHER_DIALECTS):
                 continue
+
             is_ignored = follows_sqlite(dialect) and not keyword.startswith("dqlite_")
             if not (is_ignored or keyword in _IGNORED or keyword.startswith("sqlite_")):
                 refuse(
@@ -65,5 +67,6 @@ def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None
                     "Correct or remove it; if it is new in Alembic, upgrade dqlite-python",
                 )
                 continue
+
             hint = _IGNORED.get(keyword, "Remove it, or make that change with op.execute()")
             log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, hint)

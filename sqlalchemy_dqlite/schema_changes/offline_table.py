@@ -25,9 +25,12 @@ _BODIES = {
 def stub_table(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Definition:
     """Return a table that has what the operations change or drop, so that each has an effect."""
     table = Definition(name, [Column(_UNKNOWN, "", [], source=_UNKNOWN)])
-    new_names, quote = set(), dialect.identifier_preparer.quote
+    new_names = set()
+    quote = dialect.identifier_preparer.quote
+
     for operation in operations:
-        column_name, options = operation.column_name, operation.options
+        column_name = operation.column_name
+        options = operation.options
         if operation.method == "drop_constraint":
             item = operation.args[0]
             clause = compile_constraint(dialect, item) if internals.is_type_bound(item) else None
@@ -43,7 +46,9 @@ def stub_table(dialect: Dialect, name: str, operations: Sequence[Operation]) -> 
                 table.columns.append(column)
                 if options.get("existing_type") is not None and options.get("type_") is not None:
                     existing = stub_column(dialect, options["existing_type"])
-                    column.type, column.clauses = existing.type, existing.clauses
+                    column.type = existing.type
+                    column.clauses = existing.clauses
+
             if column is not None and options.get("nullable"):
                 column.put("NOT NULL", [Clause("NOT NULL")])
             if column is not None and options.get("server_default", False) is not False:

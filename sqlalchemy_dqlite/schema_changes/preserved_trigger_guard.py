@@ -91,11 +91,15 @@ class BatchTracker:
                 self._revision_writes.pop(table, None)
         if self.paused:  # a renamed column has to reach the UPDATE OF of a suspended trigger too
             self._run_steps(self.resume(table))
+
         self.is_own = True
         try:
             yield
         finally:
-            self.is_own = self.has_suspended = self.is_shared = False
+            self.is_own = False
+            self.has_suspended = False
+            self.is_shared = False
+
         if options is not None:
             stored = _parse_rows(self.run(_TRIGGERS))
             self.kept |= {fold(each.name): each for each in stored if fold(each.table) == table}
@@ -128,7 +132,8 @@ class BatchTracker:
 
     def resume(self, table: str | None = None) -> Steps[None]:
         """Let the suspended triggers fire again, also those of an earlier run that was killed."""
-        self.has_suspended = self.is_shared = False
+        self.has_suspended = False
+        self.is_shared = False
         for each in _parse_rows((yield _TRIGGERS)):
             if is_suspended(each.sql) and table in (None, fold(each.table)):
                 yield from self._redefine(each, resumed(each.sql))
@@ -145,6 +150,7 @@ class BatchTracker:
                     each.table,
                 )
         self.paused = set()
+
         added, self._added = self._added, []
         for new, old in product(added, self.kept.values()):
             same_verb = verb(new.sql) == verb(old.sql)
@@ -158,6 +164,7 @@ class BatchTracker:
         if new is not None:
             yield from self._create(new)
             return
+
         if statement.verb == "DROP" and not self.is_own:
             names = names_in(statement.text) - {"drop", "if", "exists", "main"}
             for name, kept in list(self.kept.items()):
@@ -168,9 +175,11 @@ class BatchTracker:
                         self._fired[kept.meaning] = kept
             if any(names == {"trigger", name} for name in self._replaced):
                 return
+
         if statement.verb == "ALTER" and not self.is_own:
             yield from self._alter()
             return
+
         is_write = statement.kind is Kind.WRITE and not self.is_own
         tables = direct_effects(statement.text).tables if is_write else set()
         try:
@@ -219,11 +228,13 @@ class BatchTracker:
             elif follows_sqlite(self.dialect):
                 self._added.append(new)
             self._replaced.discard(fold(new.name))
+
         if old is not None and old.is_unique and not new.is_unique and is_strict(self.dialect):
             lost_in = self._rebuilt if old.is_always_lost else self._copied
             if fold(new.table) not in lost_in:
                 hint = f"it is UNIQUE, and the new one is not: drop it first. {OPT_OUT}"
                 raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
+
         yield from replacing(old, new)
         if old is not None and old.meaning != new.meaning and not is_suspended(old.sql):
             log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
@@ -244,6 +255,7 @@ class BatchTracker:
         table = fold(old.table)
         if not may_fire(old.sql, self._writes[table]):
             return
+
         problem = (
             f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
             f" so it was in force for the migration's writes to {old.table}"
@@ -256,7 +268,8 @@ class BatchTracker:
             refuse(self.dialect, problem, hint)
 
     def _redefine(self, old: CreateDDL, sql: str) -> Steps[None]:
-        new = self.kept[fold(old.name)] = replace(old, sql=sql)
+        new = replace(old, sql=sql)
+        self.kept[fold(old.name)] = new
         self.paused.add(fold(old.name))
         if new != old:
             yield from replacing(old, new, sql)

@@ -26,9 +26,11 @@ def rebuild(
     `computed` has SQL for the values of the columns that are not simply copied. `aborts`
     overrides a constraint's own ON CONFLICT, which would skip or replace rows.
     """
-    name, temporary = old.name, f"_alembic_tmp_{old.name}"
+    name = old.name
+    temporary = f"_alembic_tmp_{old.name}"
     triggers = catalog.objects("trigger", table=name)
     has_statistics = _has_statistics(catalog, name)
+
     catalog.execute(new.sql(catalog.qualified(temporary)))
     if old.is_autoincrement and new.is_autoincrement:
         counters = catalog.qualified("sqlite_sequence")
@@ -36,12 +38,14 @@ def rebuild(
             f"INSERT INTO {counters} SELECT {literal(temporary)}, seq FROM {counters}"
             f" WHERE name = {literal(name)}"
         )
+
     values = _values(old, new) | {quoted(column): sql for column, sql in computed.items()}
     insert = "INSERT OR ABORT" if aborts else "INSERT"
     catalog.execute(
         f"{insert} INTO {catalog.qualified(temporary)} ({', '.join(values)})"
         f" SELECT {', '.join(values.values())} FROM {catalog.qualified(name)}"
     )
+
     catalog.drop("table", name)
     _rename(catalog, temporary, name)
     for sql in [*(index.sql for index in indexes), *(trigger.sql for trigger in triggers)]:
@@ -59,6 +63,7 @@ def _values(old: Definition, new: Definition) -> dict[str, str]:
         for column in new.columns
         if column.source is not None and not column.find("AS")
     }
+
     # Rows keep their rowid, by which full-text tables and programs may refer to them.
     key = new.rowid_column
     if "WITHOUT ROWID" not in old.option_set | new.option_set and not (key and key.source):

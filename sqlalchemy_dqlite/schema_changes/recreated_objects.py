@@ -53,6 +53,7 @@ def replacing(old: CreateDDL | None, new: CreateDDL, step: str | None = PROCEED)
     if old is None:
         yield step
         return
+
     yield "SAVEPOINT dqlite_replace"
     try:
         yield f"DROP {new.kind.upper()} {quoted(new.schema or 'main')}.{quoted(old.name)}"
@@ -85,6 +86,7 @@ def find_replaced(new: CreateDDL) -> Steps[CreateDDL | None]:
     )
     rows = yield query.format(quoted(new.schema or "main")), (new.kind, new.name, new.table)
     old = parse_create(rows[0][0] or "") if rows else None
+
     if old is not None and is_suspended(old.sql):
         return old
     # IF NOT EXISTS mostly means what it says, unless SQLite's batch has surely lost the old one.
@@ -96,18 +98,21 @@ def find_replaced(new: CreateDDL) -> Steps[CreateDDL | None]:
 
 
 def parse_create(sql: str) -> CreateDDL | None:
-    """Parse a statement; None unless it creates an index or a trigger."""
+    """Parse a statement. Return None unless it creates an index or a trigger."""
     head = _CREATE.match(sql)
     tokens = single_tokens(resumed(sql)[head.end() :]) if head else []
     may_exist = [token.upper for token in tokens[:3]] == ["IF", "NOT", "EXISTS"]
     if may_exist:
         del tokens[:3]
+
     on = next((n for n, token in enumerate(tokens[:-2]) if token.upper == "ON"), None)
     if head is None or not on:
         return None
-    kind, is_qualified = fold(head[2]), tokens[1].text == "."
+    kind = fold(head[2])
+    is_qualified = tokens[1].text == "."
     if kind == "index" and not _has_list(sql):
         return None  # SQLite names the syntax error
+
     name, *rest = tokens[2:] if is_qualified else tokens
     table = tokens[on + 3] if tokens[on + 2].text == "." and tokens[on + 3 :] else tokens[on + 1]
     meaning = bool(head[1]), *normalized(" ".join(token.text for token in rest).rstrip("; "))

@@ -33,12 +33,14 @@ def direct_effects(sql: str) -> Effects:
         if word == "REPLACE" and following.text.startswith("("):
             continue  # the function
         effects.words.add(word)
+
         if following.kind not in ("word", "quoted", "string") or following.upper in _NO_TARGET:
             continue
         if word in _BEFORE_TARGET or (word == "FROM" and parsed[position - 1].upper == "DELETE"):
             rest = parsed[position + 2 : position + 4]
             is_qualified = len(rest) > 1 and rest[0].text == "."
             effects.tables.add((rest[1] if is_qualified else following).name)
+
     if "SET" in effects.words:
         pairs = dropwhile(lambda pair: pair[0].upper != "SET", pairwise(single_tokens(sql)))
         effects.columns.update(b.name for a, b in pairs if a.text.upper() in ("SET", "(", ","))

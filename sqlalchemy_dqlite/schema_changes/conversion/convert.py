@@ -67,19 +67,22 @@ class Conversions:
         self, column: Column, kind: TypeEngine[Any] | None, declared: str, options: dict[str, Any]
     ) -> None:
         """Note that `column` is about to get the type `declared`, by `alter_column`'s `options`."""
-        dialect, using = self._dialect, options.get("dqlite_using")
+        dialect = self._dialect
+        using = options.get("dqlite_using")
         has_values = column.source is not None and not column.find("AS")
         if using is not None and (not has_values or column in self._steps):
             raise CommandError(
                 f"dqlite_using cannot convert {column.name}: the column is computed, or this batch"
                 " has added or converted it. Use a batch of its own"
             )
+
         before = self._type_of_values(column, options.get("existing_type"))
         after = self._declared(declared) if kind is None else ColumnType.of(dialect, declared, kind)
         if kind is not None:
             self._types[column] = kind, after
         if after.kind is not before.kind:
             _convert_default(column, after.impl)
+
         pg_using = options.get("postgresql_using")
         to_utc = getattr(dialect, "timezone", None) == "utc"
         if using is not None:
@@ -95,6 +98,7 @@ class Conversions:
             and not _is_cast(str(pg_using), column, before, after)
         ):
             step = _Step(before, after, step.rule, postgresql_using=str(pg_using))
+
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 
@@ -136,6 +140,7 @@ class Conversions:
             source = old.column(column.source) if column.source is not None else None
             if source is None or column.find("AS"):
                 continue
+
             value = f"+{quoted(old.name)}.{quoted(source.name)}"
             steps = self._steps.get(added) or self._implied(source, column)
             for step in steps:
@@ -187,13 +192,17 @@ class _StepCheck:
         step = self._step
         if step.postgresql_using is not None:
             self._refuse_postgresql_using()
+
         subject = "dqlite_using gives" if step.using else "it has"
         failure = f"cannot convert {self._label} to {step.after.declared}: {subject} the value "
-        converted, invalid = step.rule, self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
+        converted = step.rule
+        invalid = self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
         lost = invalid
-        if follows_sqlite(self._dialect) and (copied := lossless_copy(step.before, step.after)):
+        copied = lossless_copy(step.before, step.after) if follows_sqlite(self._dialect) else None
+        if copied:
             converted = f"coalesce({converted}, {copied})"  # the revision may fix them next
             lost = invalid and self._first(f"v IS NOT NULL AND {converted} IS NULL")
+
         if sample := lost or self._invalid_utf8():
             hint = f"{_HINT}. {_UTC_HINT}" if step.rule == sql.DATETIME else _HINT
             refuse(self._dialect, f"{failure}{sample}, which would not survive", hint)
@@ -201,6 +210,7 @@ class _StepCheck:
             message = "%s keeps values that do not fit %s, such as %s; update them"
             log.warning(message, self._label, step.after.declared, invalid)
         self._warn_of_uuids()
+
         # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
         fail = f"json_extract('0', {literal(failure)} || quote(v))"
         fallback = fail if is_strict(self._dialect) else lossy_cast(step.after)
@@ -225,6 +235,7 @@ class _StepCheck:
             return None
         if self._kinds[0] in (Kind.UUID, self._step.after.kind):
             return None
+
         query = self._select("typeof(v) = 'blob' AND CAST(v AS TEXT) GLOB '*[^ -~]*'", "v")
         with connection.exec_driver_sql(query) as blobs:
             for (blob,) in blobs:
@@ -242,6 +253,7 @@ class _StepCheck:
             if self._catalog.connection is None or self._first("1"):
                 log.warning("%s: %s, as on SQLite", self._label, problem)
             return
+
         sample = self._first("v IS NOT NULL") or self._first("1")
         if sample is not None or self._catalog.connection is None:
             example = "" if sample is None else f", which has the value {sample}"
@@ -277,6 +289,7 @@ def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) 
         if fold(unquoted(token)) in names and token.kind != "string":
             words[at] = "?"
             break
+
     text = " ".join(words)
     if after.kind not in (Kind.TEXT, Kind.BINARY, Kind.OTHER, before.kind):  # '' is refused
         text = text.replace("nullif ( ? , '' )", "?")
@@ -304,6 +317,7 @@ def _expression(dialect: Dialect, using: object) -> str:
         raise CommandError(
             f'dqlite_using must be one SQL expression, such as "price * 100", not {using!r}'
         )
+
     names = [
         (token.start, token.end, "`" + unquoted(token).replace("`", "``") + "`")
         for token in tokens

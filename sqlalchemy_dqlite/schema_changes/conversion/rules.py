@@ -82,14 +82,16 @@ class ColumnType(NamedTuple):
 
 
 def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) -> str | None:
-    """Return SQL as in `conversion.sql`; None if values stay as they are.
+    """Return SQL as in `conversion.sql`, or None if values stay as they are.
 
     `before` is None for the result of an expression. `to_utc`: convert times that have an offset.
     """
-    old, new = before.kind if before else None, after.kind
+    old = before.kind if before else None
+    new = after.kind
     scale = before.scale if before else None
     if after.scale is not None and (scale is None or scale > after.scale) and old is not Kind.UUID:
         return sql.decimal(after.scale)
+
     # A column that is declared UUID may have made numbers of some values already. One that is
     # declared otherwise than the new type may have hyphens or bytes, whatever `existing_type` says.
     needs_check = (
@@ -102,6 +104,7 @@ def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) 
     )
     if new is Kind.OTHER or (new is old and not needs_check):
         return by_affinity(before.declared if before else None, after.declared)
+
     if new is Kind.DATETIME and to_utc:
         return sql.DATETIME_IN_UTC
     expression = _BY_PAIR.get((old, new), _BY_TARGET[new]) if old else _BY_TARGET[new]

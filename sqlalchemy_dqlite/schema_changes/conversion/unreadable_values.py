@@ -26,11 +26,14 @@ def warn_of_values(
     # For PostgreSQL, a revision may give only the name of an Enum.
     if isinstance(after.impl, sa.Enum) and after.impl.enums:
         listed = ", ".join(map(literal, after.impl.enums))
-        name, condition = "Enum", f"v COLLATE BINARY NOT IN ({listed})"
+        name = "Enum"
+        condition = f"v COLLATE BINARY NOT IN ({listed})"
     elif isinstance(type_, sa.PickleType) and type_.pickler is pickle:
-        name, condition = "PickleType", "substr(v, -1) != x'2e'"  # each pickle ends with a dot
+        name = "PickleType"
+        condition = "substr(v, -1) != x'2e'"  # each pickle ends with a dot
     else:
         return
+
     values = f"SELECT {quoted(column.name)} AS v FROM {catalog.qualified(table)}"
     for (bad,) in catalog.rows(f"SELECT {sql.EXCERPT} FROM ({values}) WHERE {condition} LIMIT 1"):
         message = "%s.%s has values that its %s cannot read, such as %s; update them"
@@ -44,6 +47,7 @@ def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnT
         tokens = [each for each in single_tokens(default) if each.text not in ("(", ")", "+", "-")]
         if len(tokens) != 1 or tokens[0].kind not in ("string", "number"):
             continue
+
         converted = rule(None, after)
         # A Date cannot read a time, not even midnight.
         fits = f"{converted} = v" if after.kind is Kind.DATE else f"{converted} IS NOT NULL"
