@@ -49,7 +49,8 @@ else:
             import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
         if name in _MODULES:
             return import_module(f".{name}", __name__)
-        value = globals()[name] = getattr(import_module(_ORIGINS[name], __name__), name)
+        value = getattr(import_module(_ORIGINS[name], __name__), name)
+        globals()[name] = value
         return value
 
     def __dir__() -> list[str]:

@@ -100,7 +100,8 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
         """Check that the members have an SQL function; see the driver's `create_function`."""
         await_(self._connection.create_function(*args, **options))
 
-    create_aggregate = create_window_function = create_function
+    create_aggregate = create_function
+    create_window_function = create_function
 
     def create_collation(self, name: str, compare: object) -> None:
         """Check that the members have a collation; see the driver's `create_collation`."""

@@ -78,6 +78,7 @@ class DqliteImpl(SchemaImpl):
         run = driver.run
         if not driver.raw.has_written or run("PRAGMA foreign_keys") != [(1,)]:
             return  # keys are off, or the next write switches them off
+
         children = [
             name
             for (name,) in run(_CHILD_TABLES, (table,))
@@ -141,6 +142,7 @@ def impl_class(registered: type[DefaultImpl] | None) -> type[DqliteImpl]:
     """
     if registered is None or registered in DqliteImpl.__mro__:
         return DqliteImpl
+
     name = f"{registered.__module__}.{registered.__qualname__}"
     problem = f"the Alembic class {name} cannot be combined with dqlite's"
 
@@ -170,7 +172,8 @@ def _wrap_migration_context() -> None:
     """
     from alembic.runtime.migration import MigrationContext
 
-    begin, migrate = MigrationContext.begin_transaction, MigrationContext.run_migrations
+    begin = MigrationContext.begin_transaction
+    migrate = MigrationContext.run_migrations
     block = MigrationContext.autocommit_block
 
     @wraps(begin)
@@ -190,6 +193,7 @@ def _wrap_migration_context() -> None:
         connection = _connection_to_migrate(self)
         if connection is None:
             return migrate(self, *args, **kwargs)
+
         callers_transaction.leave_to_caller(self, connection)
         impl = cast("DqliteImpl", self.impl)
         impl.dqlite_run = Run(self, connection)
@@ -211,7 +215,7 @@ def _wrap_migration_context() -> None:
 
 
 def _connection_to_migrate(context: MigrationContext) -> Connection | None:
-    """Return the connection of a command that may change a dqlite database; else None."""
+    """Return the connection of a command that may change a dqlite database, or else None."""
     impl = context.impl
     return context.connection if isinstance(impl, DqliteImpl) and not impl.only_reads else None
 

@@ -90,6 +90,7 @@ def _wrap_get_by_dialect(impl: type[DefaultImpl]) -> None:
             if dialect.name != "dqlite":
                 raise
             registered = None
+
         if registered is not None and not getattr(dialect, "is_dqlite", False):
             return registered
         _check_alembic()

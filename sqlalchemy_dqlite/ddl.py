@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from sqlalchemy.sql.visitors import Visitable
     from sqlalchemy.types import TypeEngine
 
-_DQLITE_PREFIX, _SQLITE_PREFIX = "dqlite_", "sqlite_"
+_DQLITE_PREFIX = "dqlite_"
+_SQLITE_PREFIX = "sqlite_"
 _DEFAULT_SCHEMAS = {None, "main", "public"}
 _options_lock = threading.RLock()
 _MISSING = object()
@@ -100,7 +101,8 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
 
     def visit_foreign_key_constraint(self, constraint: ForeignKeyConstraint, **kw: Any) -> Any:
         """Compile a foreign key, or warn that it is left out. `public` means this database."""
-        child, parent = constraint.elements[0].parent.table, constraint.elements[0].column.table
+        child = constraint.elements[0].parent.table
+        parent = constraint.elements[0].column.table
         if child.schema == parent.schema or {child.schema, parent.schema} <= _DEFAULT_SCHEMAS:
             return DDLCompiler.visit_foreign_key_constraint(self, constraint, **kw)
         warn_once(
@@ -144,6 +146,7 @@ def _as_sqlite_options(obj: object) -> Iterator[None]:
                 inherited = _SQLITE_PREFIX + key.removeprefix(_DQLITE_PREFIX)
                 undo.append((item, inherited, dict(options).get(inherited, _MISSING)))
                 options[inherited] = options[key]
+
         try:
             yield
         finally:

@@ -23,7 +23,10 @@ T = TypeVar("T")
 
 
 def is_async_bind(bind: object, feature: str, hint: str, *, engines: bool) -> TypeIs[AsyncBind]:
-    """Whether `bind` is for asyncio; `ArgumentError` unless it is a connection, or an engine."""
+    """Return whether `bind` is for asyncio.
+
+    Raises `ArgumentError` unless it is a connection for dqlite or, with `engines`, an engine.
+    """
     is_async = not isinstance(bind, Engine | Connection)
     classes: tuple[type, type] = (Connection, Engine)
     if is_async:
@@ -32,9 +35,11 @@ def is_async_bind(bind: object, feature: str, hint: str, *, engines: bool) -> Ty
             from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
             classes = (AsyncConnection, AsyncEngine)
+
     if not isinstance(bind, classes if engines else classes[0]):
         expected = "a connection or an engine" if engines else "a connection"
         raise ArgumentError(f"{feature} needs {expected}, not {bind!r}; {hint}")
+
     dialect = bind.dialect  # type: ignore[attr-defined]
     if not getattr(dialect, "is_dqlite", False):
         raise ArgumentError(f"{feature} needs dqlite, not {dialect.name}+{dialect.driver}")

@@ -30,8 +30,12 @@ class MemberHolds:
     def on_connect(self, dbapi_connection: object, _record: object) -> None:
         """Hold the member of a new connection; `connect_args` or `creator` may have named it."""
         options: Options | None = getattr(dbapi_connection, "options", None)
-        if options is None or options.dir is None or (engine := self._engine()) is None:
+        if options is None or options.dir is None:
             return
+        engine = self._engine()
+        if engine is None:
+            return
+
         hold = MemberHold(options)
         self._holds.setdefault(hold.key, hold)
         if not self._listens:  # only now, because any listener slows all statements down a little

@@ -193,6 +193,7 @@ def read_consistency(options: Mapping[str, Any]) -> tuple[str, float | None] | N
     staleness = options.get("dqlite_staleness")
     if consistency is None and staleness is None:
         return None
+
     if staleness is not None and not (isinstance(staleness, int | float) and staleness >= 0):
         raise ArgumentError(f"dqlite_staleness is {staleness!r}; it must be a number of seconds")
     consistency = consistency or "stale"

@@ -48,7 +48,9 @@ def translate_default(sql: str, type_: types.TypeEngine[Any]) -> str:
     """Return SQLite's equivalent of the default `sql`, for a column of type `type_`."""
     value = _without_parentheses(sql)
     if isinstance(type_, _PLAIN_LITERAL_TYPES) and (literal := _CAST_LITERAL.fullmatch(value)):
-        sql = value = literal[1]
+        sql = literal[1]
+        value = sql
+
     compact = "".join(value.lower().split())
     is_string = compact.startswith("'")
     if isinstance(type_, types.Boolean):
@@ -57,6 +59,7 @@ def translate_default(sql: str, type_: types.TypeEngine[Any]) -> str:
         if is_string and word.isalpha() and word in TRUE_WORDS + FALSE_WORDS:
             return "1" if word in TRUE_WORDS else "0"
         return sql
+
     if _NOW.fullmatch(compact):
         if isinstance(type_, types.Date):
             return "CURRENT_DATE"
@@ -64,6 +67,7 @@ def translate_default(sql: str, type_: types.TypeEngine[Any]) -> str:
             return "CURRENT_TIME"
         if compact != "current_timestamp" and (isinstance(type_, types.DateTime) or not is_string):
             return "CURRENT_TIMESTAMP"
+
     if _RANDOM_UUID.fullmatch(compact) and isinstance(type_, types.Uuid | types.String):
         separator = " || " if isinstance(type_, types.Uuid) else " || '-' || "
         return f"(lower({separator.join(_UUID_GROUPS)}))"

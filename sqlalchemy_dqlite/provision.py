@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
     from .typing_aliases import Driver
 
-_DQLITE, _SQLITE = "dqlite", "sqlite"
+_DQLITE = "dqlite"
+_SQLITE = "sqlite"
 _OBJECTS = (
     "SELECT name, type FROM sqlite_master WHERE type IN ('table', 'view')"
     " AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY type DESC"
@@ -50,7 +51,7 @@ def _for_dqlite(hook: provision.register) -> Callable[[Callable[..., Any]], Call
 
 
 def _is_dqlite(target: Any) -> bool:
-    """`target`: the hook's first argument, which is a URL, an engine or a test configuration."""
+    """Whether a hook's first argument (a URL, an engine or a configuration) is for dqlite."""
     if isinstance(target, (str, URL)):
         url = make_url(target)
     else:
@@ -60,7 +61,7 @@ def _is_dqlite(target: Any) -> bool:
 
 @_for_dqlite(provision.generate_driver_url)
 def generate_driver_url(url: URL, driver: str, query: str | None) -> URL | None:
-    """Return the URL with another driver, None if dqlite has no driver of that name."""
+    """Return the URL with another driver, or None if dqlite has no driver of that name."""
     new_url = url.set(drivername=f"{url.get_backend_name()}+{driver}")
     try:
         return new_url if _is_dqlite(new_url) else None

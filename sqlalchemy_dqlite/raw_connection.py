@@ -102,8 +102,10 @@ class RawSupervisor:
         was_open = run.driver.in_transaction
         if not self._is_async:
             prepare()
-        elif (error := (yield _in_greenlet(prepare))) is not None:
-            raise error
+        else:
+            error = yield _in_greenlet(prepare)
+            if error is not None:
+                raise error
 
         has_committed = was_open and not run.driver.in_transaction
         if has_committed:

@@ -62,10 +62,13 @@ class DqliteReflection(SQLiteDialect):
         keys = [dict(key) for key in reflected]
         bare = [key for key in keys if key["name"] is None and not key["options"]]
         named = {key["name"] for key in keys} - {None}
+
         stored = self._clauses("FOREIGN", connection, table_name, schema, kw) if bare else []
         for clause, column in stored:
             names = [*map(fold, columns_of(clause, column)), fold(clause.parent[0])]
-            for key in bare if clause.name not in named else ():
+            if clause.name in named:
+                continue
+            for key in bare:
                 if [*map(fold, key["constrained_columns"]), fold(key["referred_table"])] == names:
                     key.update(name=clause.name, options=_options(clause))
                     bare.remove(key)

@@ -72,6 +72,7 @@ class RetryState:
                 f"keep_tokens is {self.keep_tokens:g} s; it must be more than twice the deadline,"
                 f" which is {self.deadline:g} s"
             )
+
         end = time.monotonic() + self.deadline
         self._backoff = Retries(end, time.monotonic, draw, self.retries)
 
@@ -92,7 +93,7 @@ class RetryState:
         return options
 
     def pause(self, attempt: Attempt, error: DBAPIError) -> float | None:
-        """Seconds to wait before the next attempt; None if the caller has to get `error`."""
+        """Return the seconds until the next attempt, or None if the caller has to get `error`."""
         if not (attempt.may_repeat and isinstance(error.orig, DriverError)):
             attempt.explain(error)
             return None
@@ -170,6 +171,7 @@ def run_transaction(
         target = target.session_factory
     if isinstance(target, Engine | Connection | sessionmaker):
         return _run(target, function, RetryState(**options))
+
     # Imported here, so that `import sqlalchemy_dqlite` does not load SQLAlchemy's asyncio support.
     from sqlalchemy.ext.asyncio import (
         AsyncConnection,

@@ -35,6 +35,7 @@ def read_url(url: URL) -> tuple[dict[str, Any], Target]:
         parsed = parse_options(addresses or None, database, **explicit)
     except Error as error:
         raise ArgumentError(f"in the URL: {error}") from error
+
     # Keywords that only `sqlite3` needs, such as `check_same_thread`, are accepted and left out.
     options = {name: getattr(parsed, name) for name in explicit if name in parsed.given}
     if parsed.foreign_keys is not None:  # also from $DQLITE_URL: it replaces the dialect's default
@@ -47,7 +48,8 @@ def read_url(url: URL) -> tuple[dict[str, Any], Target]:
 
 
 def _parts(url: URL) -> UrlParts:
-    hosts, path = url.host or "", (url.database or "").strip()
+    hosts = url.host or ""
+    path = (url.database or "").strip()
     if "@" in hosts[1:].replace(",@", "") or (url.password and "@" in path):
         # Other errors would quote the rest of the password.
         raise ArgumentError("in the URL: write an @ in the password or the database as %40")
@@ -55,6 +57,7 @@ def _parts(url: URL) -> UrlParts:
     if any(isinstance(each, str) and _QUERY.search(each) for each in (url.username, url.password)):
         raise ArgumentError("in the URL: write an @ in the value of an option as %40")
     check_url_name(path)
+
     password: object = url.password
     if password and not isinstance(password, str):
         password = password.__str__  # an object whose text is the present password
