@@ -44,7 +44,7 @@ def parse_address(text: str) -> str:
     """Check an address, and add the default port if it has none.
 
     An address is `host:port`, `[IPv6]:port`, or `@name` for an abstract Unix socket.
-    `InterfaceError` for anything else.
+    Raises `InterfaceError` for anything else.
     """
     if text.startswith("@"):
         return text
@@ -65,16 +65,22 @@ def is_loopback(address: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def split_address(text: str) -> tuple[str, int]:
-    """Return host, without brackets, and port of an address; `InterfaceError` if it is invalid."""
+    """Return the host, without brackets, and the port of an address.
+
+    Raises `InterfaceError` if the address is invalid.
+    """
     if text.startswith("["):
         host, closed, rest = text[1:].partition("]")
-        port = rest[1:] if rest.startswith(":") else rest and "?"
-        valid = bool(closed)
+        port = rest[1:]
+        valid = bool(closed) and rest[:1] in ("", ":")
     elif text.count(":") > 1:  # IPv6 without brackets, so without a port
-        host, port, valid = text, "", _IPV6.fullmatch(text) is not None
+        host = text
+        port = ""
+        valid = _IPV6.fullmatch(text) is not None
     else:
         host, _, port = text.partition(":")
         valid = True
+
     port = port or str(DEFAULT_PORT)
     valid = valid and _NOT_IN_HOST.isdisjoint(host) and host.isprintable()
     # A port alone would be taken for a host: 9001 is the IP address 0.0.35.41.
@@ -92,12 +98,13 @@ def _is_port(text: str) -> bool:
 
 
 def check_database(name: str) -> str:
-    """Return `name`; `InterfaceError` if members would refuse it."""
+    """Return `name`. Raises `InterfaceError` if members would refuse it."""
     if _ADDRESS.fullmatch(name):
         raise InterfaceError(
             f"{name!r} is an address, not the name of a database",
             hint="the address is the first argument, the name the second",
         )
+
     encoded = name.encode("utf-8", "ignore")
     bad = (
         not 1 <= len(encoded) <= MAX_NAME

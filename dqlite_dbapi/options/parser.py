@@ -24,7 +24,8 @@ from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
 _CACHEABLE = frozenset({str, int, float, DefaultSeconds, bool, type(None)})
 _SECRET = frozenset(name for name, option in DECLARED.items() if option.type.is_secret)
-_PASSWORDS, _SECRETS = ("password", "password_file"), ("secret", "secret_file")
+_PASSWORDS = ("password", "password_file")
+_SECRETS = ("secret", "secret_file")
 #: With `dir`, the member reads the environment, and tells its connections how to log in.
 _INSTEAD_OF_SECRET = frozenset(
     {*_SECRETS, *_PASSWORDS, "dir", "ssl", *(name for name in DECLARED if name.startswith("tls_"))}
@@ -95,8 +96,10 @@ def parse(
         raw[name] = _convert(name, raw[name])
     if not addresses and _needs_address(raw) and (listed := os.environ.get("DQLITE_CLUSTER")):
         addresses = _address_list(listed)
+
     if isinstance(target, Options):
         return _build(tuple(addresses), database, raw, keywords, for_sqlite)
+
     # Pools and frameworks pass the same options again and again, so the result is cached; but not
     # passwords, and no values that cannot be compared.
     choices = tuple((name, value.__class__, value) for name, value in raw.items())
@@ -113,15 +116,18 @@ def _read_target(
     """Return what the first two arguments of `parse` ask for."""
     if isinstance(target, Options):
         raw = {name: getattr(target, name) for name in target.given}
-        addresses, name = raw.pop("addresses", ()), raw.pop("database", None)
+        addresses = raw.pop("addresses", ())
+        name = raw.pop("database", None)
         return Target(
             list(addresses), database or name, raw, has_sqlite_scheme=target.has_sqlite_scheme
         )
+
     source = target
     if target is None and keywords.get("dir") is None:
         source = os.environ.get("DQLITE_URL") or None
     if not (isinstance(source, str) and "://" in source):
         return Target([] if source is None else _address_list(source), database, {})
+
     parts = split_url(source)
     url = interpret(parts, database)
     return url if parts.scheme == "dqlite" or target is None else with_default_url(url, keywords)
@@ -139,9 +145,10 @@ def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
 
 
 def _address_list(target: str | Iterable[str]) -> list[str]:
-    """Return the addresses of a list or of `h1:p,h2:p`; `InterfaceError` if there are none."""
+    """Return the addresses of a list or of `h1:p,h2:p`. Raises `InterfaceError` without any."""
     if isinstance(target, os.PathLike):  # a file, as for `sqlite3`
         target = str(target)
+
     if isinstance(target, str):
         if re.search(r"[^\s,\[]@", target) and not target.startswith("@"):
             raise InterfaceError(
@@ -160,6 +167,7 @@ def _address_list(target: str | Iterable[str]) -> list[str]:
         target = list(target)
         is_pair = any(isinstance(each, int) for each in target)  # (host, port)
         addresses = [] if is_pair else [str(each).strip() for each in target]
+
     if not addresses:
         raise InterfaceError(
             f"{target!r} contains no address of a member",
@@ -195,7 +203,7 @@ def _environment_login(raw: Mapping[str, object]) -> dict[str, str]:
 def from_environment(*names: str) -> dict[str, str]:
     """Return whichever of these options is set by a variable, such as DQLITE_SECRET, if any.
 
-    `InterfaceError` if several are set, or an empty one.
+    Raises `InterfaceError` if several are set, or an empty one.
     """
     values = {
         name: value for name in names if (value := os.environ.get(_variable(name))) is not None
@@ -243,9 +251,11 @@ def _build(
         values["addresses"] = tuple(dict.fromkeys(map(parse_address, addresses)))
     if database:
         values["database"] = check_database(database)
+
     names = frozenset(values)
     values.setdefault("addresses", (f"127.0.0.1:{DEFAULT_PORT}",) if _needs_address(values) else ())
     options = Options(_given=names, _is_for_sqlite=for_sqlite, **values)
+
     for problem, hint in (*_login_problems(options), *_member_problems(options)):
         raise InterfaceError(problem, hint=hint)
     return options
@@ -253,11 +263,10 @@ def _build(
 
 def _login_problems(options: Options) -> Iterator[tuple[str, str]]:
     """Yield a message and a hint for each option of the login that is missing or one too many."""
-    passwords, secrets = (
-        [name for name in names if getattr(options, name) is not None]
-        for names in (_PASSWORDS, _SECRETS)
-    )
+    passwords = [name for name in _PASSWORDS if getattr(options, name) is not None]
+    secrets = [name for name in _SECRETS if getattr(options, name) is not None]
     users = [] if options.user is None else ["user"]
+
     for names in (passwords, users + secrets):
         if len(names) > 1:
             yield f"options {' and '.join(names)} cannot be combined", "remove one of them"
@@ -269,6 +278,7 @@ def _login_problems(options: Options) -> Iterator[tuple[str, str]]:
             "write dqlite://user:password@host/db, give the option password or password_file, or"
             " set DQLITE_PASSWORD",
         )
+
     if options.ssl is False and options.logs_in:
         yield "ssl is false, but a login always uses TLS", "remove the option ssl"
     if users and options.dir is not None:
@@ -289,6 +299,7 @@ def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
                     " dqlite://host:port/database to connect to one",
                 )
         return
+
     if options.addresses or options.node_store:
         yield (
             f"option dir cannot be combined with {', '.join(options.addresses) or 'node_store'}",
@@ -298,6 +309,7 @@ def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
     for name, option in DECLARED.items():
         if option.needs == "address" and getattr(options, name) and options.address is None:
             yield f"option {name} needs the option address", "add address=host:port of this machine"
+
     if options.uses_tls and options.address is None:
         yield (
             "with dir, TLS needs the option address",
@@ -306,6 +318,7 @@ def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
         )
     if options.uses_tls and not (options.tls_ca and options.tls_cert):
         yield "with dir, TLS needs tls_ca and tls_cert", "the member uses these files, too"
+
     for name in options.member_options or ():
         if name in _RESERVED_KEYWORDS:
             yield f"member_options cannot have {name}", f"use {_RESERVED_KEYWORDS[name]} beside it"
@@ -320,6 +333,7 @@ def _convert(name: str, value: object) -> Any:
         matches = difflib.get_close_matches(name, known, 1)
         similar = f"did you mean {matches[0]!r}?" if matches else f"options are {', '.join(known)}"
         raise InterfaceError(f"unknown option {name!r}", hint=_OPTION_HINTS.get(name, similar))
+
     option = DECLARED[name]
     if value is None and option.default is None:
         return None

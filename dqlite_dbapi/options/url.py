@@ -69,7 +69,7 @@ def is_url(text: str) -> bool:
 
 
 def split_url(text: str) -> UrlParts:
-    """Split a URL into its parts; `InterfaceError` if it is unclear where they end."""
+    """Split a URL into its parts. Raises `InterfaceError` if it is unclear where they end."""
     scheme, _, rest = text.strip().removeprefix("\ufeff").partition("://")  # a byte order mark
     if scheme.lower() not in SCHEMES:
         raise InterfaceError(
@@ -77,6 +77,7 @@ def split_url(text: str) -> UrlParts:
             hint=f"for a cluster, write dqlite://host:port/database; {DIR_HINT}",
         )
     scheme = scheme.lower()
+
     rest, _, query = rest.partition("?")
     hosts, _, path = rest.partition("/")
     login = ""
@@ -85,6 +86,7 @@ def split_url(text: str) -> UrlParts:
     user, _, password = map(unquote, login.partition(":"))
     hosts, port = _split_port(unquote(hosts), scheme)
     items = parse_qs(query, keep_blank_values=True)
+
     # Other errors would quote the parts of a password that has a / or a ? in it.
     if user or password:
         is_split = "@" in path or any("@" in key for key in items)
@@ -92,6 +94,7 @@ def split_url(text: str) -> UrlParts:
         is_split = "@" in path + query and not all(map(_is_address, _addresses(hosts, port)))
     if is_split:
         raise InterfaceError("the URL has no valid address before its database", hint=_ESCAPE)
+
     check_url_name(path)
     return UrlParts(scheme, user, password, hosts, port, unquote(path), items)
 
@@ -109,7 +112,7 @@ def _split_port(hosts: str, scheme: str) -> tuple[str, str | None]:
 
 
 def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = False) -> Target:
-    """Return what a URL asks for; `InterfaceError` if it is ambiguous, or would load code.
+    """Return what a URL asks for. Raises `InterfaceError` if it is ambiguous, or would load code.
 
     `database` replaces that of the URL. `for_engine`: the URL is that of a SQLAlchemy engine, which
     may name its database with `?database=`, and may not repeat an option.
@@ -118,6 +121,7 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
     if "@" in str(query) and not all(re.fullmatch(r"[\w-]+", name) for name in query):
         # The error for an unknown option would quote a part of the password.
         raise InterfaceError("the URL has an invalid option, or a ? in its password", hint=_ESCAPE)
+
     addresses = _addresses(url.hosts, url.port)
     for hosts in query.pop("host", ()):
         addresses += split_list(hosts)
@@ -126,6 +130,8 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
         if value:
             query[name] = [value, *query.get(name, ())]  # type: ignore[list-item]
     options = {name: _value(name, values, for_engine) for name, values in query.items()}
+
+    # These two are the dialect's, and no options of a connection.
     timezone = options.pop("timezone", None)
     if timezone is not None and timezone.lower() not in ("utc", "naive"):
         raise InterfaceError(f"timezone must be utc or naive, not {shown_url(timezone)!r}")
@@ -135,6 +141,7 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
     except KeyError:
         message = f"strict_migrations must be {BOOLEAN.expected}, not {shown_url(str(strict))!r}"
         raise InterfaceError(message) from None
+
     database = database or _database(url.path, names, for_engine)
     timezone = timezone and timezone.lower()
     return Target(
@@ -166,7 +173,9 @@ def _database(path: str, names: list[str], for_engine: bool) -> str | None:
     other = next((name for name in names if name != used), None)
     if other is None:
         return used
-    used, other = shown_url(used), shown_url(other)
+
+    used = shown_url(used)
+    other = shown_url(other)
     where = f"what the driver and dqlite-py have written with this URL is in {used!r}"
     if not path:
         where += f", and what SQLAlchemy has written is in {other!r}"

@@ -55,7 +55,7 @@ def _boolean(value: object) -> bool:
 def check_autocommit(value: object) -> bool | int:
     """Convert a value for `autocommit`: True, False or `LEGACY_TRANSACTION_CONTROL`.
 
-    ValueError for anything else, as in `sqlite3`.
+    Raises ValueError for anything else, as in `sqlite3`.
     """
     if str(value) == str(LEGACY_TRANSACTION_CONTROL):
         return LEGACY_TRANSACTION_CONTROL
@@ -126,7 +126,10 @@ def _address(value: object) -> str:
 
 
 def check_isolation_level(value: object) -> str | None:
-    """Convert a value for `isolation_level`: None, '' or a mode of BEGIN; else ValueError."""
+    """Convert a value for `isolation_level`: None, '' or a mode of BEGIN.
+
+    Raises ValueError for anything else.
+    """
     if value is None or str(value).upper() == "NONE":
         return None
     level = str(value).upper()
