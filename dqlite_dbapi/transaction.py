@@ -43,6 +43,7 @@ class Transaction:
             raise ProgrammingError(
                 f"savepoint_name must be a str or None, not {type(savepoint_name).__name__}"
             )
+
         self.connection = connection  #: the connection that the block runs on
         #: Name of the block's savepoint. None for the outermost block, unless it was given one.
         self.savepoint_name = savepoint_name or None
@@ -50,7 +51,8 @@ class Transaction:
         self._mode = begin_mode(Policy(begin=begin).begin, connection.executor.begin)
         self._executor = connection.executor
         self._state = connection.executor.transaction
-        self._is_used = self._is_outermost = False
+        self._is_used = False
+        self._is_outermost = False
 
     def __enter__(self) -> Transaction:
         if self._is_used:
@@ -83,9 +85,11 @@ class Transaction:
                 " transaction was rolled back",
                 hint="give each thread or task its own connection, for example from a pool",
             )
+
         if error is not None or self.force_rollback:
             self._roll_back()
             return isinstance(error, Rollback) and error.transaction in (None, self)
+
         try:
             self.connection._run(self._commit())
         except BaseException as failure:

@@ -132,6 +132,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             raise InterfaceError(
                 f"connection_class is {connection_class!r}, not a subclass of AsyncConnection"
             )
+
         self._connection_class = connection_class
         self._init_worker()
         super().__init__(target, database, settings)
@@ -190,17 +191,20 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         self._reinit_if_stale()
         started = time.monotonic()
         deadline = started + (self.timeout if timeout is None else timeout)
+
         while True:
             with self._lock:
                 connection = self._state.check_out(time.monotonic())
             if connection is None:
                 connection = await self._wait_in_queue(started, deadline)
             connection.executor.is_returned = False
+
             has_check = self._hooks.check is not None
             failure = await self._run_check(connection, deadline) if has_check else None
             if failure is None:
                 connection._pool = weakref.ref(self) if self.close_returns else None
                 return connection
+
             if (now := time.monotonic()) >= max(deadline, started + MIN_TIMEOUT):
                 with self._lock:
                     raise self._state.check_timeout(now - started, failure) from failure
@@ -216,6 +220,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             waiter = self._state.queue(started, ready.set)
             if self._state.size < self.max_size or not tasks.is_running(self._worker):
                 self._wake_worker()
+
         try:
             await ready.wait(deadline - now)
         except BaseException:
@@ -225,6 +230,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             if connection is not None:
                 self._check_in(connection, keep=True)
             raise
+
         with self._lock:
             return self._state.finish_wait(waiter, time.monotonic())
 
@@ -232,8 +238,12 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         self, connection: AsyncConnection[R], deadline: float = math.inf
     ) -> Exception | None:
         """Test a connection before `deadline`. If it fails, discard it and return the error."""
-        check, executor = self._hooks.check or self.check_connection, connection.executor
-        now, keep, executor.is_returned = time.monotonic(), False, False
+        check = self._hooks.check or self.check_connection
+        executor = connection.executor
+        now = time.monotonic()
+        keep = False
+        executor.is_returned = False
+
         try:
             if deadline + MIN_TIMEOUT >= now + executor.timeout:  # its own limit is soon enough
                 await check(connection)
@@ -265,6 +275,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             self._inherited.discard(connection)
             await connection.close()
             return
+
         before = self._state.entry_of(connection).baseline
         try:
             keep = await self._clean_up(connection) and restore(connection, before)
@@ -284,6 +295,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     async def _clean_up(self, connection: AsyncConnection[R]) -> bool:
         if connection.closed:
             return False
+
         # Before the rollback, so that another thread or task cannot begin a transaction behind it.
         connection.executor.is_returned = True
         try:
@@ -303,7 +315,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     def _check_in(
         self, connection: AsyncConnection[R], *, keep: bool, is_check: bool = False
     ) -> None:
-        now, connection.executor.is_returned = time.monotonic(), True
+        now = time.monotonic()
+        connection.executor.is_returned = True
         with self._lock:
             is_kept = self._state.check_in(connection, now, keep=keep, is_check=is_check)
             if not is_kept:
@@ -326,6 +339,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         with self._lock:
             self._state.open()
             self._wake_worker()
+
         if wait:
             try:
                 await self.wait(timeout)
@@ -334,9 +348,10 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 raise
 
     async def wait(self, timeout: float = 30.0) -> None:
-        """Wait until `min_size` connections are open; `PoolTimeout` after `timeout` seconds.
+        """Wait until `min_size` connections are open.
 
-        An error that another attempt cannot avoid, such as a bad certificate, is raised at once.
+        Raises `PoolTimeout` after `timeout` seconds. An error that another attempt cannot avoid,
+        such as a bad certificate, is raised at once.
         """
         self._reinit_if_stale()
         ready = tasks.Signal()
@@ -416,7 +431,9 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """Empty the pool if its event loop was closed, or gevent or eventlet was set up later."""
         notice_fork()
         if self._home.enter():
-            lock, state, wake_up = self._lock, self._state, self._wake_up
+            lock = self._lock
+            state = self._state
+            wake_up = self._wake_up
             self._reinit()
             with lock:
                 idle = state.close()
@@ -444,6 +461,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 if pause is None:
                     self._worker = None
                 return pause
+
         # Without the lock, since closing and opening may take long.
         for connection in closing:
             connection.terminate()
@@ -453,7 +471,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
     async def _open_one(self) -> None:
         """Open a connection and add it to the pool."""
-        state, start = self._state, time.monotonic()
+        state = self._state
+        start = time.monotonic()
         connection: Any = None
         try:
             connection = await Connecting(self._connection_class(self._options))
@@ -463,6 +482,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         except BaseException as error:
             if connection is not None:
                 connection.terminate()
+
             now = time.monotonic()
             with self._lock:
                 if not isinstance(error, Exception):  # the pool or the program ends
@@ -471,11 +491,13 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 had_given_up = state.has_given_up
                 state.failed(error, now, now - start, is_final=is_final(error))
                 gives_up = state.has_given_up and not had_given_up
+
             if not state.closed:  # otherwise the connection is no longer needed
                 log.warning("%s: could not open a connection: %s", self._name, details_of(error))
                 if gives_up:
                     await self._report_failure()
             return
+
         now = time.monotonic()
         # The pool may have been closed or filled meanwhile.
         with self._lock:
