@@ -92,7 +92,10 @@ class App(AppCompat):
         self._node = self._node_class(address or "", data_dir, cluster=cluster, **with_roles(given))
         self._cluster = self._node._settings.cluster
         self._is_private = not address
-        self._has_tried = self._has_started = self._is_closed = False
+
+        self._has_tried = False
+        self._has_started = False
+        self._is_closed = False
         self._lock = CallLock()
 
     @_signature_of(_initialize)
@@ -296,10 +299,12 @@ class App(AppCompat):
 
     def _url(self, scheme: str, database: str) -> str:
         if self._is_private:
-            first, query = "", [("dir", str(self.data_dir))]
+            first = ""
+            query = [("dir", str(self.data_dir))]
         else:
             first, *others = self._addresses()
             query = [*(("host", each) for each in others), *self._node.client_options.items()]
+
         hidden = ("secret", "tls_key_password")
         shown = urlencode([each for each in query if each[0] not in hidden], safe="/:")
         return f"{scheme}://{first}/{quote(database, safe='')}{shown and '?'}{shown}"

@@ -16,7 +16,7 @@ SECRET_VARIABLES = ("DQLITE_SECRET", "DQLITE_SECRET_FILE")
 def with_secret(options: Mapping[str, Any], address: str | None) -> dict[str, Any]:
     """Return a member's options, with the environment's secret if they have none.
 
-    A private member, which has no `address`, needs none. NodeError for an empty variable.
+    A private member, which has no `address`, needs none. Raises NodeError for an empty variable.
     """
     if not address or _secret_in(options):
         return dict(options)

@@ -21,7 +21,7 @@ _ROLE_KEYWORDS = ("voters", "standbys", "weight", "adjust_interval")
 
 @dataclass(frozen=True)
 class SupervisorOptions:
-    """The options that stay in the program that hosts the member; NodeError for a wrong one."""
+    """The options that stay in the hosting program. A wrong one raises NodeError."""
 
     restart: int = option(
         3, "Restart a crashed member at most this many times a minute; 0: never.", "N", minimum=0
@@ -57,9 +57,10 @@ def with_roles(keywords: Mapping[str, Any]) -> dict[str, Any]:
 def member_options(
     address: str, data_dir: str, cluster: Iterable[str] | None, keywords: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the options for the member's process, as JSON can hold them; NodeError.
+    """Return the options for the member's process, as JSON can hold them.
 
-    Paths become absolute, since that process has no working directory.
+    Paths become absolute, since that process has no working directory. Raises NodeError if
+    `cluster` is a string.
     """
     if isinstance(cluster, str):
         raise NodeError(f"cluster must be a list of addresses, not {cluster!r}")

@@ -71,9 +71,11 @@ class LocalCluster:
                 ports = [reservation.getsockname()[1] for reservation in held]
             if len(ports) != n:
                 raise NodeError(f"{n} members need {n} ports, not {len(ports)}")
+
             if directory is None:
                 directory = tempfile.mkdtemp(prefix="dqlite-")
                 stack.callback(weakref.finalize(self, _remove, directory, os.getpid()))
+
             self.members: list[Node] = []  #: the members, running or not
             for number, port in enumerate(ports, start=1):
                 node = Node(
@@ -115,7 +117,7 @@ class LocalCluster:
             self._all(lambda member: member.close(handover=False))
 
     def wait_leader(self, timeout: float = TIMEOUT) -> str:
-        """Return the leader's address; waits for one, `NoLeader` after `timeout` seconds."""
+        """Wait for a leader, and return its address. Raises `NoLeader` after `timeout` seconds."""
         with Client(self.addresses, timeout=timeout, **self.client_options) as client:
             return client.leader()
 
@@ -124,7 +126,7 @@ class LocalCluster:
         return self.addresses.index(self.wait_leader(timeout))
 
     def kill(self, index: int) -> None:
-        """End a member's process with SIGKILL; NodeNotRunningError."""
+        """End a member's process with SIGKILL. Raises NodeNotRunningError if it is down."""
         self.members[index].kill()
 
     def stop(self, index: int) -> None:
@@ -138,18 +140,18 @@ class LocalCluster:
         self.members[index].start()
 
     def pause(self, index: int) -> None:
-        """Freeze a member's process; NodeNotRunningError."""
+        """Freeze a member's process. Raises NodeNotRunningError if it is down."""
         self.members[index].pause()
 
     def resume(self, index: int) -> None:
-        """Let a paused member continue; NodeNotRunningError."""
+        """Let a paused member continue. Raises NodeNotRunningError if it is down."""
         self.members[index].resume()
 
     def heal(self, timeout: float = TIMEOUT) -> None:
         """Undo kill, stop, pause and changes of role, until all are voters with one leader.
 
-        Raises like `start`, but closes nothing; ClusterError if the members do not agree after
-        `timeout` seconds. It waits as long for a leader before that, and at least 10 seconds.
+        Raises the errors of `start`, but closes nothing. The members have `timeout` seconds to
+        agree. It waits as long for a leader before that, and at least 10 seconds.
         """
         for member in self.members:
             if member.is_running:
@@ -159,7 +161,7 @@ class LocalCluster:
         self._wait_agreement(timeout)
 
     def _wait_agreement(self, timeout: float) -> None:
-        """Wait until each member follows the leader and knows all voters; else ClusterError.
+        """Wait until each member follows the leader and knows all voters, or raise ClusterError.
 
         Before that, a member may still start an election.
         """

@@ -50,6 +50,7 @@ class Option(NamedTuple):
             return "must be a list, not a single string"
         if self.minimum is None:
             return None
+
         bounds = self._bounds(has_maximum=self.maximum < math.inf)
         if not isinstance(value, int | float) or (self.is_int and isinstance(value, float)):
             return f"must be {bounds}, as {'an int' if self.is_int else 'a number'}, not {value!r}"
