@@ -59,6 +59,7 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, Event, Options
 from dqlite_dbapi.options import parse as parse_options
+from dqlite_dbapi.options.keywords import ConnectKeywords
 from dqlite_dbapi.pool import ConnectionPool
 from dqlite_dbapi.retry import begin_transaction, commit_transaction, run_transaction, was_applied
 from dqlite_dbapi.rowfactory import (
@@ -123,6 +124,7 @@ __all__ = [
     "ClusterConflict",
     "CommitUnknown",
     "Concurrency",
+    "ConnectKeywords",
     "Connection",
     "ConnectionClosed",
     "ConnectionLost",

@@ -27,11 +27,38 @@ from dqlite_dbapi.core.rows import R
 from dqlite_dbapi.errors import InterfaceError, details_of
 from dqlite_dbapi.network import sync_tasks as tasks
 from dqlite_dbapi.options import Options
+from dqlite_dbapi.options.declaration import describe_options
+from dqlite_dbapi.options.keywords import ConnectKeywords, Unpack
 from dqlite_dbapi.rowfactory import RowFactory
+from dqlite_dbapi.util.docstrings import with_keywords
 from dqlite_dbapi.util.fastapi_dependency import DependencySignature, without_parameters
 from dqlite_dbapi.util.forks import notice_fork
 
 Hook = Callable[[Connection[Any]], object]
+
+
+class PoolKeywords(ConnectKeywords, total=False):
+    """The options of a pool, for type checkers and editors. `timeout` is the pool's own."""
+
+    min_size: int
+    max_size: int | None
+    max_waiting: int
+    max_lifetime: float
+    max_idle: float
+    reconnect_timeout: float
+    num_workers: int
+
+    check: Hook | None
+    configure: Hook | None
+    reset: Hook | None
+    reconnect_failed: Callable[[ConnectionPool[Any]], object] | None
+
+    open: bool
+    close_returns: bool
+    connection_class: type[Connection[Any]]
+    name: str | None
+    conninfo: str
+    kwargs: Mapping[str, Any] | None
 
 
 def _commit_after_handler() -> Iterator[list[Connection[Any]]]:
@@ -54,6 +81,7 @@ def _commit(connection: Connection[Any]) -> None:
         connection.__exit__(None, None, None)
 
 
+@with_keywords(describe_options(without={"timeout"}))
 class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     """A pool of connections, with the methods and options of psycopg_pool.
 
@@ -63,6 +91,36 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
 
     With asyncio, you may make a pool before an event loop runs. It belongs to the first loop that
     uses it; when that is closed, the next loop gets an empty pool.
+
+    Args:
+        target: A URL or addresses, as for `connect`.
+        database: The database's name; by default that of the URL, or `main`.
+        open: If False, the pool does nothing until `open()` is called.
+        connection_class: A subclass for the connections.
+        **settings: The pool's own options, and those of `connect`. Times are in seconds.
+
+    Keyword Args:
+        min_size: Number of connections that are kept open. Default: 4.
+        max_size: Maximum number of connections under load. Default: `min_size`.
+        timeout: How long a request waits for a connection. To set the timeout of calls, put it into
+            `kwargs`. Default: 30.
+        max_waiting: Number of requests that may wait; 0: any number. Default: 0.
+        max_lifetime: Age at which a connection is replaced. Default: 3600.
+        max_idle: Idle time after which connections above `min_size` are closed. Default: 600.
+        reconnect_timeout: How long the pool retries if connections cannot be opened. After that it
+            tries only for a new request. Default: 300.
+        reconnect_failed: Called with the pool when `reconnect_timeout` has expired.
+        num_workers: Number of connections that the pool opens at a time. Default: 1.
+        configure: Called with each new connection, which is replaced if this raises an error.
+        check: Likewise, before each use of a connection.
+        reset: Likewise, after each use.
+        close_returns: If True, `close()` returns a connection of `getconn` to the pool.
+        name: The pool's name, for logs and metrics.
+        conninfo: psycopg_pool's name for `target`.
+        kwargs: A dict with further options of `connect`.
+
+    Raises:
+        InterfaceError: The target or an option is wrong.
     """
 
     __signature__ = DependencySignature(_commit_after_handler)
@@ -74,7 +132,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         database: str | None = None,
         *,
         row_factory: RowFactory[R],
-        **options: Any,
+        **options: Unpack[PoolKeywords],
     ) -> None: ...
     @overload
     def __init__(
@@ -83,24 +141,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         database: str | None = None,
         *,
         row_factory: None = None,
-        min_size: int = 4,
-        max_size: int | None = None,
-        timeout: float = 30.0,
-        max_waiting: int = 0,
-        max_lifetime: float = 3600.0,
-        max_idle: float = 600.0,
-        reconnect_timeout: float = 300.0,
-        check: Hook | None = None,
-        configure: Hook | None = None,
-        reset: Hook | None = None,
-        reconnect_failed: Callable[[ConnectionPool[Any]], object] | None = None,
-        num_workers: int = 1,
-        close_returns: bool = False,
-        connection_class: type[Connection[Any]] = Connection,
-        kwargs: Mapping[str, Any] | None = None,
-        name: str | None = None,
-        open: bool = True,
-        **options: object,
+        **options: Unpack[PoolKeywords],
     ) -> None: ...
     def __init__(
         self,
@@ -111,22 +152,6 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         connection_class: type[Connection[Any]] = Connection,
         **settings: Any,
     ) -> None:
-        """Make a pool. `target`, `database`, further options and `kwargs` are those of `connect`.
-
-        `min_size`: connections that are kept open; `max_size`: maximum under load (default: the
-        same). `timeout`: seconds that a request waits for a connection (to set the timeout of
-        calls, put it into `kwargs`). `max_waiting`: requests that may wait, 0 for any number.
-
-        A connection is replaced after `max_lifetime` seconds, and closed after `max_idle` seconds
-        without use, if there are more than `min_size`. If connections cannot be opened, the pool
-        tries again for `reconnect_timeout` seconds, and after that only for a new request; it
-        calls `reconnect_failed(pool)` then. `num_workers`: connections that it opens at a time.
-
-        `configure(connection)` is called for each new connection, `check` before each use, and
-        `reset` after it. If one raises an error, the connection is replaced. `open=False`: do
-        nothing until `open()` is called. `close_returns`: `close()` returns a connection of
-        `getconn` to the pool. `connection_class`: a subclass for the connections.
-        """
         if not (isinstance(connection_class, type) and issubclass(connection_class, Connection)):
             raise InterfaceError(
                 f"connection_class is {connection_class!r}, not a subclass of Connection"
@@ -157,7 +182,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     def connection(self, timeout: float | None = None) -> Lease[R]:
         """Check out a connection for a `with` block, which commits, or rolls back on an error.
 
-        Errors as for `getconn`.
+        `timeout` and the errors are those of `getconn`.
         """
         return Lease(self, timeout)
 
@@ -180,10 +205,19 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
                 in_use.clear()
 
     def getconn(self, timeout: float | None = None) -> Connection[R]:
-        """Check out a connection; return it with `putconn`. `connection()` does both for you.
+        """Check out a connection. `connection()` does that for a block, and also returns it.
 
-        Raises `PoolClosed`, and `PoolTimeout` if no connection becomes free within `timeout`
-        seconds (default: the pool's), which include the time of the option `check`.
+        Args:
+            timeout: Seconds to wait, including the time of the option `check`; by default the
+                pool's.
+
+        Returns:
+            A connection, which you have to return with `putconn`.
+
+        Raises:
+            PoolTimeout: No connection became free in time.
+            TooManyRequests: `max_waiting` requests are waiting already.
+            PoolClosed: The pool is closed.
         """
         self._reinit_if_stale()
         started = time.monotonic()

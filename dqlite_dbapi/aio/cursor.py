@@ -36,14 +36,20 @@ class AsyncCursor(BaseCursor, Generic[R]):
     async def execute(
         self, sql: str, /, parameters: Parameters = (), *, consistency: str | None = None
     ) -> AsyncCursor[R]:
-        """Run one statement; returns the cursor itself, as `sqlite3` does.
+        """Run one statement. Its errors have the classes of PEP 249.
 
-        `parameters`: a sequence for `?` and `?1`, or a mapping for `:name`. `consistency` of a
-        read: `leader`, `linearizable`, `session` or `stale`; by default the connection's option.
+        Args:
+            sql: The statement.
+            parameters: A sequence for `?` and `?1`, or a mapping for `:name`.
+            consistency: For a read: `leader`, `linearizable`, `session` or `stale`; by default the
+                connection's option.
 
-        Raises `ProgrammingError` for a wrong number of parameters or for several statements, and
-        `CommitUnknown` if the outcome of an autocommit write stays unknown. Other errors have the
-        classes of PEP 249.
+        Returns:
+            The cursor itself, as in `sqlite3`.
+
+        Raises:
+            ProgrammingError: The number of parameters is wrong, or `sql` has several statements.
+            CommitUnknown: The outcome of a write with autocommit stays unknown.
         """
         statement, values = self._prepare(sql, parameters)
         connection = self._connection

@@ -76,18 +76,25 @@ def parse(
     database: str | None = None,
     **keywords: object,
 ) -> Options:
-    """Build `Options` from a target and keywords, which override the options in a URL.
-
-    `target`: `dqlite://user:password@h1:p,h2:p/db?option=value`, `dqlite:///db?dir=data`,
-    `h1:p,h2:p`, or a list of addresses. None: use `dir`, else `$DQLITE_URL`, else the file
-    `node_store`, else `$DQLITE_CLUSTER`, else 127.0.0.1:9001. Values may be text, as in a URL.
-    A URL may also have the scheme of a dialect, such as `sqlite+dqlite://`.
+    """Build checked `Options` from a target and keywords. No member is started.
 
     A user without a password gets `$DQLITE_PASSWORD` or `$DQLITE_PASSWORD_FILE`. Without a user and
     without options for TLS, `$DQLITE_SECRET` or `$DQLITE_SECRET_FILE` is used if it is set.
 
-    `InterfaceError` for an unknown option, a wrong value, a user without a password, or a target
-    without an address. No member is started.
+    Args:
+        target: `dqlite://user:password@h1:p,h2:p/db?option=value`, `dqlite:///db?dir=data`,
+            `h1:p,h2:p`, or a list of addresses. A URL may also have the scheme of a dialect, such
+            as `sqlite+dqlite://`. None: use `dir`, else `$DQLITE_URL`, else the file `node_store`,
+            else `$DQLITE_CLUSTER`, else 127.0.0.1:9001.
+        database: The database's name; by default that of the URL, or `main`.
+        **keywords: Options of `connect`, which override those of the URL. Values may be text.
+
+    Returns:
+        The options, which `connect`, pools and clients accept as their target.
+
+    Raises:
+        InterfaceError: An option is unknown or has a wrong value, the user has no password, or the
+            target has no address.
     """
     addresses, database, raw, *_, for_sqlite = _read_target(target, database, keywords)
     raw = _overridden(raw, keywords)

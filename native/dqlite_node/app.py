@@ -13,7 +13,9 @@ from urllib.parse import quote, urlencode
 
 from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
 from dqlite_dbapi.embedded_member import detach_unused
+from dqlite_dbapi.options.keywords import Unpack
 from dqlite_dbapi.util.data_directory import member_folder
+from dqlite_dbapi.util.docstrings import with_keywords
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.server_workers import stop_unused
@@ -21,11 +23,12 @@ from dqlite_node.credentials import SECRET_OPTIONS, merge_options
 from dqlite_node.data.directory.contents import read_cluster
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
+from dqlite_node.keyword_types import AppClientKeywords, AppConnectKeywords, AppKeywords
 from dqlite_node.keywords import with_roles
 from dqlite_node.legacy_api import AppCompat
 from dqlite_node.node import POLL, Node, SharedNode
 from dqlite_node.settings import APP_HANDOVER_TIMEOUT as _HANDOVER_TIMEOUT
-from dqlite_node.settings import RoleOptions, describe_options
+from dqlite_node.settings import describe_options
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
@@ -50,6 +53,7 @@ def _signature_of(body: Callable[..., None]) -> Callable[[_Method], _Method]:
     return decorate
 
 
+@with_keywords(describe_options(without={"bootstrap", "failure_domain", "tiebreaker", "tls"}))
 class App(AppCompat):
     """Runs a cluster member inside your application, and connects the application to the cluster.
 
@@ -61,22 +65,42 @@ class App(AppCompat):
 
     All processes that use the same directory, by `App` or by a URL with `dir`, share one member. It
     stops when the last of them calls `close` or ends; with an address, a few seconds after its end.
+    Programs in Go that use go-dqlite's `app` package can share the directory and the cluster.
 
-    data_dir, address, and other options: as for `Node`. Programs in Go that use go-dqlite's
-        `app` package can share the directory and the cluster. Without an address the member is
-        private: only the directory's owner and root can connect, on this machine.
-    cluster: addresses of all members, the same on every machine. At the first start they bootstrap
-        the cluster together, once all are up. Later starts do not need the list. Without it the
-        member starts a cluster of its own.
-    tls: certificate for peers and clients, and for the connections that the application makes.
-    secret_file, secret: as for `Node`. The application's connections use it, unless they get a
-        `user`.
-    tiebreaker: for a small or distant member. It votes and has the data, but hands leadership to a
-        voter with a lower weight as soon as one can take it.
-    client_options: further options for every connection that the application makes.
+    Args:
+        data_dir: The member's directory. It is created with mode 0700 if it is missing.
+        address: `host:port` under which peers and clients reach the member. Without it the member
+            is private: only the directory's owner and root can connect, on this machine.
+        cluster: Addresses of all members, the same on every machine. At the first start they
+            bootstrap the cluster together, once all are up. Later starts do not need the list.
+            Without it the member starts a cluster of its own.
+        voters: Target number of voters; odd, at least 3, and the same for all members.
+        standbys: Target number of standbys, which have a copy of the data but no vote.
+        failure_domain: Number of the member's rack or zone; voters are spread across zones.
+        weight: Members with a lower weight are preferred as voters and standbys. A tiebreaker's
+            default is 1000.
+        tiebreaker: For a small or distant member. It votes and has the data, but hands leadership
+            to a voter with a lower weight as soon as one can take it.
+        adjust_interval: A member that has not answered the leader for this many seconds loses its
+            vote to another.
+        bootstrap: True: start a new cluster at once, without waiting for the other members. False:
+            only join an existing one.
+        tls: Certificate for peers and clients, and for the connections that the application makes.
+        client_options: Further options for every connection that the application makes.
+        **node_options: Further options of `Node`. The application's connections use `secret_file`
+            or `secret`, unless they get a `user`. Sizes are in bytes, and times in seconds unless
+            the name ends in `_ms`.
+
+    Keyword Args:
+        bind_address: Where to listen, such as `0.0.0.0:9001`. Default: `address`.
+        node_id: The member's id, as for `Node`. Default: a random one.
+        sql_timeout: Time limit for `node.exec` and `node.query`. Default: 10.
+
+    Raises:
+        NodeError: An argument has a wrong value.
+        TypeError: An option is unknown.
     """
 
-    __doc__ = f"{__doc__}{describe_options(RoleOptions)}"
     _node_class: type[Node] = SharedNode
 
     def _initialize(
@@ -114,9 +138,9 @@ class App(AppCompat):
         bootstrap: bool | None = None,
         tls: TLSFiles | None = None,
         client_options: Mapping[str, Any] | None = None,
-        **node_options: Any,
+        **node_options: Unpack[AppKeywords],
     ) -> None:
-        """Check the arguments, NodeError if one is wrong; `start` does the rest."""
+        pass  # `_initialize` runs instead
 
     @property
     def address(self) -> str:
@@ -153,11 +177,14 @@ class App(AppCompat):
         return self._node.known_cluster.has_had_role
 
     def start(self) -> None:
-        """Start the member, or the attempt to join; returns without waiting for the others.
+        """Start the member, or the attempt to join, without waiting for the others.
 
-        If another process has started it, this one uses it, too. Raises NodeStartError if the port
-        or the directory cannot be used, the address differs from that of the running member or of
-        a cluster's member, data is damaged, or `start` was called before.
+        If another process has started it, this one uses it, too.
+
+        Raises:
+            NodeStartError: The port or the directory cannot be used, the address differs from that
+                of the running member or of a cluster's member, data is damaged, or `start` was
+                called before.
         """
         with self._lock:
             if self._has_started or self._is_closed:
@@ -169,8 +196,13 @@ class App(AppCompat):
     def ready(self, timeout: float = 60.0) -> None:
         """Wait until the member is in the cluster and caught up, with a leader and its role.
 
-        Raises ClusterJoinError after `timeout` seconds, with what is missing as its hint; at once
-        if this machine and another one both have data. NodeNotRunningError if it is closed.
+        Args:
+            timeout: Seconds to wait at most.
+
+        Raises:
+            ClusterJoinError: The time has expired; the hint says what is missing. It is raised at
+                once if this machine and another one both have data.
+            NodeNotRunningError: The application was not started, or is closed.
         """
         deadline = time.monotonic() + timeout
         while not (self._has_started and self.is_ready):
@@ -203,21 +235,43 @@ class App(AppCompat):
         """Hand over leadership and role to other members, if they can take them, and stop.
 
         While other processes use the member, it goes on running for them. The application cannot be
-        started again; `close` may be called again. `handover_timeout`: in seconds, by default the
-        option if it was given; 0 or less stops at once. NodeStopError as for `Node.close`.
+        started again; `close` may be called again.
 
-        Without a `start`, it stops a member that other processes have left running.
-        A signal handler may call it. If it interrupts `start`, this happens when `start` ends.
+        Without a `start`, it stops a member that other processes have left running. A signal
+        handler may call it. If it interrupts `start`, this happens when `start` ends.
+
+        Args:
+            handover_timeout: Seconds for the handover; by default the option, if it was given. With
+                0 or less, the member stops at once.
+
+        Raises:
+            NodeStopError: As for `Node.close`.
         """
 
-    def connect(self, database: str, **options: Any) -> Connection[Any]:
-        """Connect to the leader of this cluster; options as for `dqlite_dbapi.connect`."""
+    def connect(self, database: str, **options: Unpack[AppConnectKeywords]) -> Connection[Any]:
+        """Connect to the leader of this cluster.
+
+        Args:
+            database: The database's name.
+            **options: Options of `dqlite_dbapi.connect`, whose errors this method raises too.
+
+        Returns:
+            The connection.
+        """
         connection = connect(self._addresses(), database, **merge_options(self._options, options))
         self._keep_alive_for(connection.executor)  # which outlives a connection that holds a lock
         return connection
 
     def engine(self, database: str, **options: Any) -> Engine:
-        """Make a SQLAlchemy engine for a database of this cluster; options of `create_engine`."""
+        """Make a SQLAlchemy engine for a database of this cluster.
+
+        Args:
+            database: The database's name.
+            **options: Options of `create_engine`.
+
+        Returns:
+            An engine whose connections use this member's addresses and login.
+        """
         from sqlalchemy import create_engine
 
         engine = create_engine(f"dqlite+dbapi://{_NO_HOST}", **options)
@@ -232,7 +286,7 @@ class App(AppCompat):
         self._bind_engine(engine.sync_engine, database, options.get("connect_args", {}))
         return engine
 
-    def client(self, **options: Any) -> Client:
+    def client(self, **options: Unpack[AppClientKeywords]) -> Client:
         """Make a cluster client for this cluster; options as for `Client`."""
         client = Client(self._addresses(), **merge_options(self._options, options))
         self._keep_alive_for(client)

@@ -16,8 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi import Client, Health
+from dqlite_dbapi.options.keywords import Unpack
+from dqlite_dbapi.util.docstrings import with_keywords
 from dqlite_node.errors import ClusterError, NodeError
+from dqlite_node.keyword_types import LocalClusterKeywords
 from dqlite_node.node import POLL, Node
+from dqlite_node.settings import describe_options
 
 HOST = "127.0.0.1"
 TIMEOUT = 10.0  #: default seconds to wait for a leader, or for agreement
@@ -44,10 +48,25 @@ def _remove(directory: str, owner: int) -> None:
         shutil.rmtree(directory, ignore_errors=True)
 
 
+@with_keywords(describe_options(without={"restart", "tiebreaker"}))
 class LocalCluster:
-    """`n` voters on 127.0.0.1, each in its own process; use it as a context manager.
+    """Several voters on 127.0.0.1, each in its own process; use it as a context manager.
 
-    Members are numbered from 0 and have the ids 1 to n.
+    Args:
+        n: The number of members. They are numbered from 0, and have the ids 1 to n.
+        directory: Parent of the members' data directories; by default a temporary one, which
+            `close` removes.
+        ports: A port for each member; by default free ones, which are reserved until `close`.
+        **node_options: Keywords for each `Node`. Sizes are in bytes, and times in seconds unless
+            the name ends in `_ms`.
+
+    Keyword Args:
+        restart: Restart a crashed member at most this many times a minute. Default: 0, so that a
+            member that a test has killed stays down.
+
+    Raises:
+        NodeError: The number of ports is not `n`, or an option has a wrong value.
+        TypeError: An option is unknown.
     """
 
     def __init__(
@@ -56,15 +75,9 @@ class LocalCluster:
         *,
         directory: str | os.PathLike[str] | None = None,
         ports: Sequence[int] | None = None,
-        **node_options: Any,
+        **node_options: Unpack[LocalClusterKeywords],
     ) -> None:
-        """Reserve ports and directories; NodeError for the wrong number of ports.
-
-        directory: parent of the members' data directories; by default a temporary one, which
-            `close` removes. ports: `n` of them; by default free ones, reserved until `close`.
-        node_options: keywords for each `Node`. `restart` is 0 by default, so that a member that a
-            test has killed stays down.
-        """
+        node_options.setdefault("restart", 0)
         with ExitStack() as stack:
             if ports is None:
                 held = [stack.enter_context(reserve_port()) for _ in range(n)]
@@ -79,10 +92,7 @@ class LocalCluster:
             self.members: list[Node] = []  #: the members, running or not
             for number, port in enumerate(ports, start=1):
                 node = Node(
-                    f"{HOST}:{port}",
-                    Path(directory) / f"member{number}",
-                    number,
-                    **{"restart": 0, **node_options},
+                    f"{HOST}:{port}", Path(directory) / f"member{number}", number, **node_options
                 )
                 self.members.append(node)
             self._resources = stack.pop_all()
