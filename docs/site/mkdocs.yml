@@ -43,11 +43,14 @@ plugins:
           paths: [../.., ../../native]
           options:
             docstring_style: google
+            extensions: [declared_options.py]
             filters: public
             inherited_members: true
             heading_level: 2
             members_order: source
+            merge_init_into_class: true
             separate_signature: true
+            show_signature_annotations: true
             show_root_heading: true
             show_root_full_path: false
             show_source: false
