@@ -20,6 +20,7 @@ from dqlite_dbapi.options.names import (
 )
 from dqlite_dbapi.options.url import Target, interpret, split_url
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
 _CACHEABLE = frozenset({str, int, float, DefaultSeconds, bool, type(None)})
@@ -252,6 +253,9 @@ def _build(
 
     `explicit`: the options that the caller has set, unlike those taken from other `Options`.
     """
+    if factory := raw.get("factory"):
+        _warn_of_factory(repr(factory))
+
     values = {name: _convert(name, value) for name, value in raw.items() if name not in _IGNORED}
     _apply_isolation_level(values, explicit)
     if addresses:
@@ -266,6 +270,17 @@ def _build(
     for problem, hint in (*_login_problems(options), *_member_problems(options)):
         raise InterfaceError(problem, hint=hint)
     return options
+
+
+@lru_cache(maxsize=64)  # once, not for each connection of a pool
+def _warn_of_factory(factory: str) -> None:
+    """Log that `factory` is ignored. It cannot be refused, since earlier releases accepted it."""
+    if factory != "<class 'sqlite3.Connection'>":  # the default of `sqlite3`
+        get_logger("dqlite_dbapi").warning(
+            "factory=%s has no effect: use row_factory, or wrap the connection; a subclass of"
+            " sqlite3.Connection works with dqlite_dbapi.sqlite3",
+            factory,
+        )
 
 
 def _login_problems(options: Options) -> Iterator[tuple[str, str]]:
