@@ -55,6 +55,9 @@ lint: ready-dev ## check rules and format with ruff, and the C with the compiler
 	@$(run) .ci/blocking.py --check
 	@sh .ci/lint_c.sh
 
+blocking: ready-dev ## generate the blocking modules from dqlite_dbapi/aio
+	@$(run) .ci/blocking.py
+
 types: ready-dev ## check types with mypy (strict)
 	@$(run) -m mypy
 

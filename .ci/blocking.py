@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 DRIVER = Path(__file__).resolve().parents[1] / "dqlite_dbapi"
@@ -51,6 +52,7 @@ def blocking(name: str) -> str:
         text = re.sub(pattern, replacement, text, flags=re.MULTILINE)
     docstring = text.index('"""\n', 3) + 4
     text = f"{text[:docstring]}\n{NOTE.format(name)}{text[docstring:]}"
+
     for words in (("check", "--fix", "--quiet"), ("format", "--quiet")):
         command = [sys.executable, "-m", "ruff", *words, "--stdin-filename"]
         command += [str(DRIVER / f"{name}.py"), "-"]
@@ -60,15 +62,21 @@ def blocking(name: str) -> str:
 
 def main(arguments: list[str]) -> int:
     """Write what is missing or old; with `--check` name it instead, and exit with status 1."""
+    if find_spec("ruff") is None:
+        print("ruff is missing: run `make blocking`, which installs it", file=sys.stderr)
+        return 1
+
     old = []
     for name in MODULES:
-        path, text = DRIVER / f"{name}.py", blocking(name)
+        path = DRIVER / f"{name}.py"
+        text = blocking(name)
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             old.append(f"{path.name} is not what .ci/blocking.py makes of aio/{path.name}")
             if "--check" not in arguments:
                 path.write_text(text, encoding="utf-8")
+
     if "--check" in arguments and old:
-        print("\n".join(old), "run: python .ci/blocking.py", sep="\n", file=sys.stderr)
+        print("\n".join(old), "run: make blocking", sep="\n", file=sys.stderr)
         return 1
     return 0
 
