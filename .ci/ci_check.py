@@ -11,7 +11,9 @@ from steps import Step, ci_steps
 
 def main(steps: Sequence[Step], *, keep_going: bool) -> int:
     """Run the steps, even those that have passed before; return 1 if one fails."""
-    rows, seconds, status = [], 0, 0
+    rows = []
+    seconds = 0
+    status = 0
     try:
         for step in steps:
             print(f"== {step.command}", flush=True)

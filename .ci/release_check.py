@@ -50,6 +50,13 @@ def locked() -> Iterator[int]:
         fcntl.flock(lock, fcntl.LOCK_UN)  # also for daemons that a finished step has left
 
 
+def sample_size(step: Step) -> str:
+    """Return how much of its full trial a step has run; "" if it is not a sample."""
+    log = log_path(step)
+    output = log.read_text("utf-8", "replace") if log.exists() else ""
+    return ", ".join(re.findall(r"(?m)^sample: (.+)", output)) or step.sample
+
+
 def print_table(results: Mapping[Step, Result]) -> None:
     """Print a row for each step, and for each level how many have passed."""
     for level, heading in HEADINGS.items():
@@ -57,8 +64,11 @@ def print_table(results: Mapping[Step, Result]) -> None:
         print(f"\n{heading}")
         for step, result in rows.items():
             log = log_path(step) if log_path(step).exists() else "in .ci/run"
-            details = f"{timedelta(seconds=result.seconds)}  {log}" if result.fingerprint else ""
+            details = ""
+            if result.fingerprint:
+                details = f"{timedelta(seconds=result.seconds)}  {sample_size(step):<24}{log}"
             print(f"  {step.name:<21}{result.outcome:<14}{details}".rstrip())
+
         passed = sum(result.outcome == PASSED for result in rows.values())
         total = timedelta(seconds=sum(result.seconds for result in rows.values()))
         print(f"{passed} of {len(rows)} steps have passed; {total} in all")
@@ -77,6 +87,7 @@ def main(plan: Callable[[int], Sequence[Step]], arguments: Sequence[str]) -> int
     given = parser.parse_args(arguments)
     if not project_files():
         parser.error("git lists no files here: check a release in a clone of the repository")
+
     FOLDER.mkdir(parents=True, exist_ok=True)
     seed = stored_seed(given.seed)
     steps = {step.name: step for step in plan(seed)}
@@ -85,6 +96,7 @@ def main(plan: Callable[[int], Sequence[Step]], arguments: Sequence[str]) -> int
     levels = (Level.SHORT, Level.FULL) if given.full else (Level.SHORT,)
     names = given.names or [name for name in steps if steps[name].level in levels]
     chosen = [] if given.list else [steps[name] for name in names]
+
     print(f"seed {seed}", flush=True)
     with suppress(KeyboardInterrupt):
         for step in chosen:
@@ -92,6 +104,7 @@ def main(plan: Callable[[int], Sequence[Step]], arguments: Sequence[str]) -> int
                 if given.names or stored_result(step).outcome != PASSED:
                     print(f"{time.strftime('%H:%M')} {step.command} > {log_path(step)}", flush=True)
                     print(f"      {run_step(step, lock).outcome}", flush=True)
+
     results = {step: stored_result(step) for step in steps.values()}
     print_table(results)
     return int(any(results[step].outcome != PASSED for step in chosen))

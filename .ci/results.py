@@ -95,16 +95,20 @@ def run_step(step: Step, release_lock: int | None = None) -> Result:
     must not skip tests for lack of git's history.
     """
     FOLDER.mkdir(parents=True, exist_ok=True)
-    record, log = FOLDER / f"{step.name}.json", log_path(step)
+    record = FOLDER / f"{step.name}.json"
+    log = log_path(step)
     record.unlink(missing_ok=True)
     log.unlink(missing_ok=True)
-    before, started = fingerprint(step), time.monotonic()
+
+    before = fingerprint(step)
+    started = time.monotonic()
     if release_lock is None:
         status = _call(step, {})
     else:
         with log.open("wb") as output:
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
             status = _call(step, {"REQUIRE_HISTORY": "1"}, pass_fds=[release_lock], **streams)
+
     checked = before if fingerprint(step) == before else ""
     result = Result(FAILED if status else PASSED, round(time.monotonic() - started), checked)
     record.write_text(json.dumps(result._asdict()), "utf-8")

@@ -72,6 +72,8 @@ class Step(NamedTuple):
     command: str
     reads: Patterns = ()
     level: Level = Level.SHORT
+    #: How much of the full trial it runs, if that is fixed. Other samples print `sample: ...`.
+    sample: str = ""
 
     def depends_on(self, path: str) -> bool:
         """Return whether a change to this file invalidates the step's result."""
@@ -83,10 +85,12 @@ def _first_pattern(path: str) -> str | None:
     return next((pattern for pattern in EVERYTHING if fnmatchcase(path, pattern)), None)
 
 
-def _make(words: str, reads: Patterns = (), args: str = "", *, name: str = "") -> Step:
+def _make(
+    words: str, reads: Patterns = (), args: str = "", *, name: str = "", sample: str = ""
+) -> Step:
     """Return the step `make WORDS ARGS=...`, which by default has the name of its target."""
     command = f"make {words} ARGS={shlex.quote(args)}" if args else f"make {words}"
-    return Step(name or words.split(maxsplit=1)[0], command, reads)
+    return Step(name or words.split(maxsplit=1)[0], command, reads, sample=sample)
 
 
 def _python_versions() -> list[str]:
@@ -142,6 +146,7 @@ def _short_steps(seed: int) -> list[Step]:
     oldest, *_, newest = _python_versions()
     outages = "tests/faults/test_outages.py"
     faults = f"tests/faults --ignore={outages} -m release"
+    faulty = FAULTY_BUILDS[seed % len(FAULTY_BUILDS)]
     # The one quick test that reads the changelog is about words, not about Python.
     quick = f"test TEST_SEED={seed} PYTEST_ADDOPTS=--ignore=tests/test_wording.py"
     return [
@@ -153,14 +158,16 @@ def _short_steps(seed: int) -> list[Step]:
             "other", "--ignore=tests/node --ignore=tests/member", OTHER_TESTS + MANUAL, 2, 8
         ),
         _make("test-release", MEMBER_TESTS, "tests/member/test_old_memory.py", name="valgrind"),
-        _make("life", LIFE, f"--steps 600 --seed {seed}"),
+        _make("life", LIFE, f"--steps 600 --seed {seed}", sample="600 of 3000 steps"),
         _make("sanitize SANITIZER=thread", MEMBER_TESTS + SANITIZE, sample(6)),
         _make("matrix", MATRIX, f"--sample --seconds 20 --lanes 2 --seed {seed}"),
         _make(f"faults SEED={seed} RESTARTS=5", FAULTS, f"{faults} {sample(6)}"),
         _make("faults REPEATS=1", OUTAGES, f"{outages} -n 2 {sample(4)}", name="outages"),
-        _make("damage", DAMAGE, f"--flips 2 --cuts 1 --seed {seed}"),
-        _make("fuzz MINUTES=0.5", FUZZ),
-        _make(FAULTY_BUILDS[seed % len(FAULTY_BUILDS)], MATRIX, name="faulty-build"),
+        _make(
+            "damage", DAMAGE, f"--flips 2 --cuts 1 --seed {seed}", sample="3 of 25 faults a file"
+        ),
+        _make("fuzz MINUTES=0.5", FUZZ, sample="0.5 of 10 minutes each"),
+        _make(faulty, MATRIX, name="faulty-build", sample=f"1 of {len(FAULTY_BUILDS)} builds"),
         _make("compatibility-all", RELEASES + MANUAL),
         _make("windows", TESTS + WINDOWS),
         _make("test-client DQLITE_NATIVE=off", OTHER_TESTS + WINDOWS),

@@ -284,3 +284,19 @@ def test_sampled_run_stops_at_its_time_limit_and_is_ordered_by_its_seed(tmp_path
     assert passed("--shuffle=1") == everything
     (tmp_path / "test_new.py").write_text("def test_new(): pass\n")
     assert passed("--stop-after=0") == ["test_0", "test_new"]  # late, but it had failed
+
+
+@pytest.mark.usefixtures("check")
+def test_table_says_how_much_of_each_sample_has_run(capsys):
+    Path("test_all.py").write_text("".join(f"def test_{n}(): pass\n" for n in range(20)))
+    command = (
+        f"PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable} -B -m pytest"
+        " -p tests.support.sampling --stop-after=0"
+    )
+    steps = [Step("timed", command), Step("fixed", "true", sample="6 of 30 steps")]
+
+    for arguments in ([], ["--list"]):
+        assert release_check.main(lambda seed: steps, arguments) == 0
+        table = capsys.readouterr().out
+        assert re.search(r"timed +passed .* 1 of 20 tests ", table)
+        assert re.search(r"fixed +passed .* 6 of 30 steps ", table)

@@ -9,6 +9,7 @@ import time
 import pytest
 
 DEADLINE = pytest.StashKey[float]()
+LEFT_OUT = "left out of this sample"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -38,4 +39,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     now, minutes = time.monotonic(), item.config.option.stop_after
     is_late = now > item.config.stash.setdefault(DEADLINE, now + 60 * minutes)
     if is_late and item.nodeid not in item.config.cache.get("cache/lastfailed", {}):
-        pytest.skip(f"left out of this sample of {minutes:g} minutes")
+        pytest.skip(f"{LEFT_OUT} of {minutes:g} minutes")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say how many tests have run, for the table of the release check."""
+    reports = terminalreporter.stats
+    outcomes = ("passed", "failed", "error", "xfailed", "xpassed")
+    ran = {each.nodeid for outcome in outcomes for each in reports.get(outcome, ())}
+    left_out = sum(LEFT_OUT in each.longreprtext for each in reports.get("skipped", ()))
+    terminalreporter.write_line(f"sample: {len(ran)} of {len(ran) + left_out} tests")

@@ -121,6 +121,8 @@ def main() -> int:
     write_page(folder / "index.html", f"{header}\n{end}", results)
     print(f"\n{table(results)}\n\n{totals(results)}\n")
     print(f"{end}; seed {given.seed}; report: {folder / 'index.html'}")
+    if given.sample:
+        print(f"sample: {len(results)} of {len(pairs())} pairs")
     return 1 if failed else 0
 
 
