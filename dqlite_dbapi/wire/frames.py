@@ -216,9 +216,12 @@ class FrameBuffer:
         self._put(received)
 
     def _put(self, chunk: bytes) -> None:
-        with self.get_buffer(len(chunk)) as view:
-            view[: len(chunk)] = chunk
-        self.filled(len(chunk))
+        """Copy bytes that came with the header. A blob takes at most `_MAX_RECV` at a time."""
+        for start in range(0, len(chunk), _MAX_RECV):
+            piece = chunk[start : start + _MAX_RECV]
+            with self.get_buffer(len(piece)) as view:
+                view[: len(piece)] = piece
+            self.filled(len(piece))
 
     @property
     def is_long(self) -> bool:
