@@ -36,7 +36,8 @@ def parse_time(text: str) -> float:
     try:
         if _CLOCK.fullmatch(text):
             today = datetime.now().astimezone().date()
-            parsed = datetime.fromisoformat(f"{today} {text.zfill(5)}")
+            hour, _, rest = text.partition(":")
+            parsed = datetime.fromisoformat(f"{today} {hour.zfill(2)}:{rest}")
             if parsed.timestamp() > now:
                 parsed -= timedelta(days=1)
         else:

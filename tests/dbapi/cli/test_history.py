@@ -200,7 +200,7 @@ def test_absolute_relative_and_clock_times_are_parsed():
     assert parse_time(format_time(now)) == pytest.approx(now, abs=1e-5)
     assert parse_time("2h") == pytest.approx(now - 7200, abs=5)
     assert parse_time("1970-01-02T00:00:00Z") == 86400
-    for clock in ("00:00", "9:30", "23:59:59"):
+    for clock in ("00:00", "9:30", "9:30:15", "23:59:59"):
         assert now - 86400 <= parse_time(clock) <= time.time()
     for wrong in ("0001-01-01", f"{'9' * 400}d", "25:00"):
         with pytest.raises(click.BadParameter, match="is not a time"):
