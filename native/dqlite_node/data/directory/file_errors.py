@@ -59,7 +59,7 @@ def unreadable_hint(directory: Path | str) -> str:
 
 def damaged(path: Path, reason: str) -> NodeStartError:
     """Return the error for a data directory, a file in it, or one in its folder `base`."""
-    directory = path.parent if path.is_file() else path
+    directory = path if path.is_dir() else path.parent  # a file may be missing
     if directory.name == BASE:
         directory = directory.parent
     return NodeStartError(f"{path} is damaged: {reason}", hint=damage_hint(directory))

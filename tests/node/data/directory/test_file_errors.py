@@ -13,7 +13,8 @@ import pytest
 from dqlite_dbapi import Client, Error, connect
 from dqlite_node import Node, NodeError, NodeStartError
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.directory.file_errors import start_hint
+from dqlite_node.data.directory.contents import damage_hint
+from dqlite_node.data.directory.file_errors import damaged, start_hint
 from dqlite_node.data.log.segments import closed_segments, open_segments
 from dqlite_node.data.log.snapshots import Snapshot
 from dqlite_node.data.offline.recovery import Recovery
@@ -202,3 +203,7 @@ def test_damaged_snapshot_is_named_in_the_error(directory, suffix, damage):
     DAMAGE[damage](path)
     with pytest.raises(NodeError, match=f"{path.name} is damaged"):
         [list(pages) for _, pages in Snapshot(meta.with_suffix("")).databases()]
+
+
+def test_hint_for_a_missing_file_names_the_data_directory(tmp_path):
+    assert damaged(tmp_path / "base" / "0", "it is missing").hint == damage_hint(tmp_path)
