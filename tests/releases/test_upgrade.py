@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing
+from datetime import datetime, timezone
 
 import pytest
 
 import dqlite_dbapi
-from tests.releases.builds import DIRECTORIES, PROGRAMS, USERS, run
+from tests.releases.builds import BRANCHES, DIRECTORIES, PROGRAMS, USERS, run
 from tests.releases.marks import each_release
 from tests.support.waiting import wait_until
+
+COMMAND = (sys.executable, "-m", "dqlite_dbapi")
 
 
 @pytest.fixture
@@ -61,7 +66,7 @@ def make_leader(addresses, address):
         assert client.leader() == address
 
 
-def replace_members(old_python, addresses, start, *, is_secured):
+def replace_members(old_python, addresses, start, *, is_secured, at_each_stage=lambda: None):
     pythons = {"old": old_python, "new": sys.executable}
 
     def member(age, address):
@@ -81,6 +86,7 @@ def replace_members(old_python, addresses, start, *, is_secured):
         make_leader(addresses, leader)
         for age, writer in writers.items():
             wait_for_writes(addresses, age, writer)
+        at_each_stage()
 
     # Old and new members lead in turns. Two are replaced as followers, and the last as the leader.
     for address in addresses:
@@ -93,7 +99,8 @@ def replace_members(old_python, addresses, start, *, is_secured):
     for age, writer in writers.items():
         acknowledged = int(finish(writer))
         assert written(addresses, age) == list(range(acknowledged))
-    run(sys.executable, "-m", "dqlite_dbapi", "cluster", "verify", ",".join(addresses))
+    at_each_stage()
+    run(*COMMAND, "cluster", "verify", ",".join(addresses))
     if is_secured:
         with pytest.MonkeyPatch.context() as environment:
             environment.delenv("DQLITE_SECRET_FILE")
@@ -116,3 +123,44 @@ def test_no_write_of_a_user_is_lost_or_doubled(
 @each_release(DIRECTORIES)
 def test_no_write_is_lost_or_doubled_in_an_open_cluster(release, python_of, addresses, start):
     replace_members(python_of(release), addresses, start, is_secured=False)
+
+
+@pytest.mark.release
+@each_release(BRANCHES)
+def test_archive_restores_exactly_from_before_during_and_after_a_rolling_upgrade(
+    release, python_of, addresses, start, secret_file, tmp_path, monkeypatch
+):
+    (archive := tmp_path / "archive").mkdir()
+    monkeypatch.setenv("ARCHIVE", str(archive))
+    monkeypatch.setenv("DQLITE_SECRET_FILE", secret_file)
+    all_rows = "SELECT rowid, * FROM beat ORDER BY rowid"
+    rows_at = {}
+
+    def note_rows():
+        # The write lock keeps the writers out. Times of commits are stored in milliseconds.
+        with closing(dqlite_dbapi.connect(addresses, "shop")) as db, db.transaction():
+            rows = db.execute(all_rows).fetchall()
+            time.sleep(0.01)
+            rows_at[datetime.now(timezone.utc).isoformat(" ")] = rows
+            time.sleep(0.01)
+            db.execute("INSERT INTO beat VALUES ('stage', ?)", (len(rows_at),))
+        rows_at["now"] = query(addresses, all_rows)
+
+        # Each leader, old or new, has to write to the archive before it hands over.
+        wait_until(lambda: is_archived(archive, len(rows)), 60, 0.5)
+
+    replace_members(python_of(release), addresses, start, is_secured=True, at_each_stage=note_rows)
+
+    assert len(rows_at) == 8
+    for number, (at, rows) in enumerate(rows_at.items()):
+        run(*COMMAND, "restore", archive, f"{number}.db", "--database", "shop", "--at", at)
+        with closing(sqlite3.connect(f"{number}.db")) as restored:
+            assert restored.execute(all_rows).fetchall() == rows
+    run(*COMMAND, "history", archive, "--check")
+
+
+def is_archived(archive, count):
+    words = ["restore", archive, "--database", "shop", "--at", "now", "--format", "csv", "--sql"]
+    sql = f"SELECT count(*) >= {count} AS found FROM beat"
+    done = subprocess.run([*COMMAND, *words, sql], capture_output=True, text=True, check=False)
+    return done.stdout.split() == ["found", "1"]
