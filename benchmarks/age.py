@@ -27,7 +27,8 @@ from tests.support.pools import wait_until
 #: The last release that does not merge.
 EARLIER = next(each for each in RELEASES if each.version == "0.4.0")
 WEEK = 7 * 86400 * RATE  #: commits
-MAX_FILES, MAX_BYTES = 20_000, 4000 * MB  #: after a week
+MAX_FILES = 20_000  #: after a week
+MAX_BYTES = 4000 * MB  #: after a week
 MAX_UNMERGED = 1000
 MAX_MEMORY = CACHE_SIZE + 150 * MB  #: as limits.md promises
 MOMENTS = 7  #: restores at each size
@@ -116,12 +117,15 @@ def grow_old(site: Site, sizes: Sequence[int], seconds: float) -> list[str]:
     """Print the figures of each size and of a week; return the goals that are missed."""
     ages = [measure(site, *each) for each in zip(sizes, (0, *sizes), strict=False)]
     click.echo(table(ages))
-    young, old = ages[0], ages[-1]
+
+    young = ages[0]
+    old = ages[-1]
     week = extrapolate(young, old, regular_requests(site, seconds))
     click.echo(
         f"\na week at {RATE} commits a second: {week.files:,.0f} files,"
         f" {week.bytes / MB / 1000:.2f} GB, {week.requests / 1e6:.1f} million requests"
     )
+
     goals = {
         "files": week.files <= MAX_FILES,
         "bytes": week.bytes <= MAX_BYTES,
@@ -145,7 +149,8 @@ def take_over(site: Site, segments: int) -> list[str]:
             lambda: time.monotonic() > began + PATIENCE or site.unmerged() <= MAX_UNMERGED
         )
         run.await_archive()
-        memory, moments = run.peak_memory(), run.moments(MOMENTS)
+        memory = run.peak_memory()
+        moments = run.moments(MOMENTS)
         cost = Cost(run.seconds(), site.requests().total())
     elapsed = time.monotonic() - began
 
@@ -189,10 +194,12 @@ def main(
     if sizes[0] >= sizes[1] or (earlier and sizes[1] <= 2 * MAX_UNMERGED):
         problem = f"give the smaller size first; --earlier needs more than {2 * MAX_UNMERGED}"
         raise click.BadParameter(problem, param_hint="--segments")
+
     with ExitStack() as stack:
         folder = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="age-")))
         site = Site(folder.absolute(), megabytes, updates=updates)
         missed = take_over(site, sizes[1]) if earlier else grow_old(site, sizes, seconds)
+
     if missed:
         sys.exit(f"above the goal: {', '.join(missed)}")
 

@@ -21,7 +21,8 @@ REGULAR = ("dqlite_node archive", "dqlite_node checksums")
 @contextmanager
 def recording(path: Path | str) -> Iterator[None]:
     """Append the thread's name to a file for each request, so that other processes can count."""
-    names, remove = FolderStore.names, FolderStore.remove
+    names = FolderStore.names
+    remove = FolderStore.remove
 
     def note(count: int = 1) -> None:
         file.write(f"{threading.current_thread().name}\n".encode() * count)

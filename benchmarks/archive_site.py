@@ -115,18 +115,22 @@ class Site:
         return len(files), sum(each.stat().st_blocks * 512 for each in files)
 
     def restore(self, at: float, visits: int) -> Cost:
-        """Restore the database; AssertionError unless it has exactly the first so many visits."""
+        """Restore the database as it was at the time `at`.
+
+        Raises AssertionError unless it has exactly the first so many visits.
+        """
         path = self.folder / "restored.db"
         cost = self._cost(lambda: restore_file(str(self.archive), "app", path, at))
         with closing(sqlite3.connect(path)) as db:
             found = db.execute("SELECT count(*), max(id) FROM visit").fetchone()
         path.unlink()
+
         if found != (visits, visits):
             raise AssertionError(f"at {at}, count and last id of {visits} visits are {found}")
         return cost
 
     def check(self) -> Cost:
-        """Do what `history --check` does; ArchiveError for damage."""
+        """Do what `history --check` does. Raises ArchiveError if the archive is damaged."""
         return self._cost(lambda: Archive(str(self.archive)).check())
 
     def _cost(self, action: Callable[[], object]) -> Cost:
@@ -212,7 +216,7 @@ class Run:
         return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) * 1024
 
     def _lag(self) -> float | None:
-        """Return the seconds for which the archive has been incomplete; None while it starts."""
+        """Return the seconds for which the archive has been incomplete, or None while it starts."""
         return self._io.run(membership.archive_age(self._session))
 
     def _count(self, table: str) -> int:

@@ -6,8 +6,11 @@ from typing import NamedTuple
 
 from benchmarks.worlds import World
 
-FREE, PINNED = World(), World(pinned=True)
-DISK, THREE, THREE_DISK = World(disk=True), World(3), World(3, disk=True)
+FREE = World()
+PINNED = World(pinned=True)
+DISK = World(disk=True)
+THREE = World(3)
+THREE_DISK = World(3, disk=True)
 ENGINE_DIALER = World(3, dialer="engine")
 
 SYNC = ("C", "raw Python", "go-dqlite", "dqlite-dbapi", "driver")
@@ -147,10 +150,12 @@ def _fetches() -> list[Case]:
              n=n, m=1000 // n or 1, rows=n, shrinks=False)
         for n in (10, 100, 1000, 10_000)
     ]  # fmt: skip
+
     keepers = (LOCAL, "dqlite-dbapi", "driver", "driver asyncio")
     memory = Case("memory", "peak memory of that fetch, relative to its result", "x",
                   turns(FREE, "memory", *keepers), n=100_000, rows=100_000, share=0.3,
                   fresh=True, shrinks=False)  # fmt: skip
+
     return [
         *_both("fetch", title, "rows/s", "fetch", names, n=100_000, rows=100_000),
         memory,

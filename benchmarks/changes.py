@@ -28,7 +28,8 @@ from benchmarks.worlds import PATIENT, member_clocks
 from dqlite_dbapi import aio
 from dqlite_node import LocalCluster
 
-OURS, THEIRS = "wait_for_change", "LISTEN"
+OURS = "wait_for_change"
+THEIRS = "LISTEN"
 Login = dict[str, Any]
 
 
@@ -41,7 +42,8 @@ async def _wake_ups(system: str, login: Login) -> AsyncIterator[None]:
         async for _ in listener.notifies():
             yield
     else:
-        db, version = await aio.connect(**login), 0
+        db = await aio.connect(**login)
+        version = 0
         while True:
             version = await db.wait_for_change("jobs", after=version)
             yield
@@ -82,6 +84,7 @@ def _waiters(system: str, login: Login, count: int) -> Iterator[Pipe]:
 def _latency(writers: dict[str, Any], logins: dict[str, Login], count: int, commits: int) -> None:
     delays: dict[str, list[list[float]]] = {system: [] for system in writers}
     durations: dict[str, list[float]] = {system: [] for system in writers}
+
     with ExitStack() as stack:
         pipes = {each: stack.enter_context(_waiters(each, logins[each], count)) for each in writers}
         for _ in range(commits):
@@ -94,6 +97,7 @@ def _latency(writers: dict[str, Any], logins: dict[str, Login], count: int, comm
                 writer.commit()
                 durations[system].append(1000 * (time.monotonic() - start))
                 delays[system].append([1000 * (each - start) for each in pipes[system].recv()])
+
     for system, rounds in delays.items():
         first, middle, last = (median(map(pick, rounds)) for pick in (min, median, max))
         print(
@@ -104,7 +108,9 @@ def _latency(writers: dict[str, Any], logins: dict[str, Login], count: int, comm
 
 def _cost(writer: Any, cluster: LocalCluster) -> float:
     """Return the members' processor time for a commit to another table, in microseconds."""
-    clocks, commits, end = member_clocks(cluster), 0, time.monotonic() + 1.6  # two WAITs each
+    clocks = member_clocks(cluster)
+    commits = 0
+    end = time.monotonic() + 1.6  # two WAITs each
     before = sum(map(time.clock_gettime, clocks))
     while time.monotonic() < end:
         writer.execute("INSERT INTO other VALUES (1)")
@@ -118,16 +124,21 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--commits", type=int, default=150, help="for each time to wake up")
     parser.add_argument("--rounds", type=int, default=9, help="for the cost of waiters")
-    given, secret = parser.parse_args(), secrets.token_hex(32)
+    given = parser.parse_args()
+    secret = secrets.token_hex(32)
+
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         stack.enter_context(patch.dict(postgres.SETTINGS, max_connections="120"))
+
         (folder / "postgres").mkdir()
         emulation = Emulation(folder / "postgres", stack, LOCAL)
         theirs = postgres.Postgres(emulation, stack, secured=True)
         url = f"postgresql://postgres:{theirs.password}@{theirs.address}?sslmode=require"
+
         cluster = LocalCluster(3, directory=folder / "dqlite", secret=secret, **PATIENT)
         stack.enter_context(cluster)
+
         logins: dict[str, Login] = {
             OURS: {"target": cluster.addresses, "database": "bench", "secret": secret},
             THEIRS: {"conninfo": url},
@@ -136,13 +147,17 @@ def main() -> None:
             OURS: stack.enter_context(closing(dqlite_dbapi.connect(**logins[OURS]))),
             THEIRS: stack.enter_context(psycopg.connect(**logins[THEIRS])),
         }
+
         for writer in writers.values():
             for table in ("jobs", "other"):
                 writer.execute(f"CREATE TABLE {table} (n INTEGER)")
             writer.commit()
+
         for count in (1, 100):
             _latency(writers, logins, count, given.commits)
-        alone, ratios = [], []
+
+        alone = []
+        ratios = []
         for _ in range(given.rounds):
             alone.append(_cost(writers[OURS], cluster))
             with _waiters(OURS, logins[OURS], 200):

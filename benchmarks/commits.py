@@ -69,4 +69,5 @@ def tables(
         if OURS in sides:
             rates.append(_rate_row(CASES[key], sides[OURS], sides.get(POSTGRES)))
             costs += [_cost_row(CASES[key], name, sides[name]) for name in names if name in sides]
+
     return {"commits": (RATE_HEADS, rates), "commit costs": (COST_HEADS, costs)} if rates else {}

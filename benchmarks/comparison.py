@@ -43,7 +43,7 @@ class Setup(NamedTuple):
 
 
 def order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
-    """Return the answer to an order; `TurnError` if it has failed."""
+    """Return the answer to an order. Raises `TurnError` if the order has failed."""
     reply = process.order(operation, n, m)
     if "error" in reply:
         raise TurnError(f"{process.name}: {reply['error']}")

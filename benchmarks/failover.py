@@ -30,7 +30,8 @@ from benchmarks import page
 from dqlite_node import LocalCluster
 
 KINDS = OPEN, SECURED = "open", "secured"
-KILLED, FROZEN = "killed", "frozen"
+KILLED = "killed"
+FROZEN = "frozen"
 MAX_LOGINS = 1.2  #: for each connection, on average
 MAX_PAUSE = 1.3  #: of the writer after a kill, as a multiple of that on an open cluster
 SETTLE = 0.3  #: seconds for the members to connect to one that has returned
@@ -88,10 +89,11 @@ def serve(pipe: Pipe, work: Callable[[Database], bool], count: int, login: dict[
 
 @contextmanager
 def clients_of(kind: str, processes: int, count: int) -> Iterator[Callable[[str], Failover]]:
-    """Start a cluster and its clients; gives a function that measures one fault."""
+    """Start a cluster and its clients, and yield a function that measures one fault."""
     member: dict[str, Any] = {"secret": secrets.token_hex(32)} if kind == SECURED else {}
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["click", "scramp", "ssl", "dqlite_node", "benchmarks.page"])
+
     with LocalCluster(3, **member) as cluster, ExitStack() as stack:
         login: dict[str, Any] = {"target": cluster.addresses, "connect_timeout": 120}
         if kind == SECURED:
@@ -99,6 +101,7 @@ def clients_of(kind: str, processes: int, count: int) -> Iterator[Callable[[str]
                 login |= {"user": "bench", "password": client.add_user("bench", databases=["main"])}
         with closing(dqlite_dbapi.connect(**login)) as db:
             db.executescript("CREATE TABLE t (a)")
+
         pipes = []
         for work in [(write, 1), *[(read, count)] * processes]:
             ours, theirs = context.Pipe()
@@ -107,6 +110,7 @@ def clients_of(kind: str, processes: int, count: int) -> Iterator[Callable[[str]
             theirs.close()
             pipes.append(stack.enter_context(ours))
             stack.callback(process.kill)
+
         ask(pipes, "")
         yield partial(fail_over, cluster, pipes, processes * count)
 
@@ -122,9 +126,11 @@ def fail_over(cluster: LocalCluster, pipes: list[Pipe], connections: int, fault:
     """Kill or freeze the leader, and bring it back afterwards."""
     ask(pipes, "")  # the leader may have changed when the last one returned
     leader = cluster.leader_index()
+
     began = time.monotonic()
     (cluster.kill if fault == KILLED else cluster.pause)(leader)
     writer, *readers = ask(pipes, cluster.addresses[leader])
+
     cluster.heal(60)
     time.sleep(SETTLE)
     failed, logins, ends = zip(*readers, strict=True)
@@ -136,9 +142,8 @@ def measure(kills: int, freezes: int, processes: int, count: int) -> Results:
     found: Results = defaultdict(list)
     with ExitStack() as stack:
         run = {kind: stack.enter_context(clients_of(kind, processes, count)) for kind in KINDS}
-        for fault, kind in [(KILLED, each) for each in KINDS] * kills + [
-            (FROZEN, SECURED)
-        ] * freezes:
+        faults = [(KILLED, each) for each in KINDS] * kills + [(FROZEN, SECURED)] * freezes
+        for fault, kind in faults:
             found[fault, kind].append(run[kind](fault))
     return found
 
@@ -159,6 +164,7 @@ def main(kills: int, freezes: int, processes: int, connections: int) -> None:
     logging.getLogger("dqlite_node").setLevel(logging.ERROR)  # members warn of each fault
     results = measure(kills, freezes, processes, connections)
     found = {key: summary(runs) for key, runs in results.items()}
+
     heads = "leaders", "cluster", "failed reads", "logins each", "writer's pause, s", "last read, s"
     rows = [
         [f"{len(results[fault, kind])} {fault}", kind, str(failed), *map("{:.2f}".format, rest)]
@@ -167,6 +173,7 @@ def main(kills: int, freezes: int, processes: int, connections: int) -> None:
     ratio = found[KILLED, SECURED].pause / found[KILLED, OPEN].pause
     click.echo(page.table(heads, rows))
     click.echo(f"\nThe writer's pause after a kill, secured / open: {ratio:.2f}")
+
     has_missed = any(each.failed or each.logins > MAX_LOGINS for each in found.values())
     sys.exit(has_missed or ratio > MAX_PAUSE)
 

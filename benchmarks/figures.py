@@ -50,6 +50,7 @@ def figures(replies: list[Reply], unit: str) -> Figures:
         **{f"p{percent}": cuts[percent - 1] for percent in PERCENTILES},
         "rss": max(reply["rss"] for reply in replies),
     }
+
     for whose in ("cpu", "members"):
         spent = [reply[whose] / (1 if whole else reply["calls"]) for reply in replies]
         made[whose] = statistics.median(spent)
@@ -95,6 +96,7 @@ def cells(case: dict[str, Any]) -> Iterator[tuple[str, ...]]:
             f"{each['rss']:.0f}",
             f"{each['peak']:.1f}" if "peak" in each else "",
         )
+
     for label, reason in case["absent"].items():
         yield (label, "absent", reason, *[""] * 5)
 

@@ -16,7 +16,8 @@ from rich.table import Table
 from benchmarks.cases import CASES, DISTANT, LINEARIZABLE, LOCAL
 from benchmarks.figures import Summary
 
-C, C_MANY = "C", "C, 60 rows, prepared, pipelined"
+C = "C"
+C_MANY = "C, 60 rows, prepared, pipelined"
 PEER = "dqlite-dbapi"
 BEST = "driver or driver asyncio"
 
@@ -55,6 +56,7 @@ class Goal(NamedTuple):
         met = None
         if measured is not None:
             met = measured >= self.limit if self.at_least else measured <= self.limit
+
         sign = ">=" if self.at_least else "<="
         return {
             "goal": self.text,

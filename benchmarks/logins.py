@@ -28,15 +28,17 @@ from benchmarks.worlds import member_clocks
 from dqlite_node import LocalCluster
 from tests.support.certificates import Certificates
 
-OPEN, CERTIFICATES, PASSWORD, BY_PYTHON = "open", "certificates", "password", "password, by Python"
-KINDS = OPEN, CERTIFICATES, PASSWORD, BY_PYTHON
-FETCH, IDLE = "fetch of 10 MB", "a second at rest"
+KINDS = ("open", "certificates", "password", "password, by Python")
+OPEN, CERTIFICATES, PASSWORD, BY_PYTHON = KINDS
+FETCH = "fetch of 10 MB"
+IDLE = "a second at rest"
 #: How often each case runs in a turn.
 CALLS = {"connect": 10, "SELECT 1": 1500, "INSERT": 150, FETCH: 1}
-#: The most processor time, as a multiple of that of an open cluster: for statements, and at rest.
-GOALS, IDLE_GOAL = {CERTIFICATES: 1.7, PASSWORD: 1.7, BY_PYTHON: 2.1}, 1.2
-#: Seconds for members to finish their background work, and then for a turn at rest.
-SETTLE, REST = 3, 5
+#: The most processor time, as a multiple of that of an open cluster, for statements.
+GOALS = {CERTIFICATES: 1.7, PASSWORD: 1.7, BY_PYTHON: 2.1}
+IDLE_GOAL = 1.2  #: the same at rest
+SETTLE = 3  #: seconds for members to finish their background work
+REST = 5  #: seconds of a turn at rest
 _BIG = (
     "CREATE TABLE big AS WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000) "
     "SELECT i, hex(randomblob(90)) FROM n"
@@ -61,19 +63,22 @@ Turns = dict[tuple[str, str], list[Cost]]  #: by case and kind
 
 @contextmanager
 def cases_of(kind: str, folder: Path) -> Iterator[tuple[list[int], dict[str, Callable[[], Any]]]]:
-    """Start a cluster; gives the clocks of its members, and a function for each case."""
+    """Start a cluster. Yields the clocks of its members, and a function for each case."""
     member: dict[str, Any] = {}
     login: dict[str, Any] = {}
     if kind == CERTIFICATES:
         certificates = Certificates(folder)
-        member, login = {"tls": certificates.member()}, certificates.options()
+        member = {"tls": certificates.member()}
+        login = certificates.options()
     elif kind != OPEN:
         member = {"secret": secrets.token_hex(32)}
     launcher = ("env", "DQLITE_TLS_BY_PYTHON=1") if kind == BY_PYTHON else ()
+
     with LocalCluster(3, launcher=launcher, **member) as cluster:
         if "secret" in member:
             with dqlite_dbapi.Client(cluster.addresses, **member) as client:
                 login = {"user": "bench", "password": client.add_user("bench", databases=["bench"])}
+
         leader = cluster.wait_leader()  # first, or the clusters would differ by a second handshake
         addresses = sorted(cluster.addresses, key=lambda address: address != leader)
 
@@ -113,6 +118,7 @@ def measure(rounds: int) -> Turns:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         worlds = {kind: stack.enter_context(cases_of(kind, folder)) for kind in KINDS}
+
         for number in range(rounds + 1):
             for case, calls in CALLS.items():
                 for kind in KINDS if number % 2 else reversed(KINDS):
@@ -120,6 +126,7 @@ def measure(rounds: int) -> Turns:
                     cost = cost_of(cases[case], calls, clocks)
                     if number:
                         found[case, kind].append(cost)
+
         time.sleep(SETTLE)
         for _ in range(1 + rounds // REST):
             before = {kind: _spent(clocks) for kind, (clocks, _) in worlds.items()}

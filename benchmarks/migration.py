@@ -34,7 +34,8 @@ from dqlite_node.pytest_plugin import url_of
 from tests.support.migrations import Migrations
 from tests.support.processes import peak_memory, wait_until_idle
 
-ROW_BYTES, BATCH = 1000, 50_000
+ROW_BYTES = 1000
+BATCH = 50_000
 TABLE = "CREATE TABLE note (id INTEGER PRIMARY KEY, author TEXT, body TEXT)"
 FILL = f"""
 WITH RECURSIVE n(i) AS (SELECT ? UNION ALL SELECT i + 1 FROM n LIMIT ?)
@@ -137,15 +138,19 @@ def on_a_file(folder: Path, rows: int) -> list[float]:
 
 
 def on_members(folder: Path, cluster: LocalCluster, rows: int, plain: list[float]) -> bool:
-    """Print the figures of the cluster; whether all went well."""
-    url, pids = url_of(cluster.addresses, "app"), [m.pid for m in cluster.members]
+    """Print the figures of the cluster, and return whether all went well."""
+    url = url_of(cluster.addresses, "app")
+    pids = [m.pid for m in cluster.members]
     with closing(dqlite_dbapi.connect(url)) as connection:
         fill(connection, rows)
         before = digest(connection)
+
     wait_until_idle(pids)
     moment = datetime.now().astimezone().isoformat()
-    leader, bystander = cluster.wait_leader(), Bystander(cluster.addresses)
+    leader = cluster.wait_leader()
+    bystander = Bystander(cluster.addresses)
     bystander.start()
+
     click.echo("step       SQLite   members  ratio   longest wait   peak memory in MB")
     steps = zip(STEPS, plain, migrate(folder / "members", url), strict=True)
     for name, alone, seconds in steps:
@@ -153,10 +158,12 @@ def on_members(folder: Path, cluster: LocalCluster, rows: int, plain: list[float
         peaks = " ".join(str(peak_memory(pid)) for pid in pids)
         times = f"{alone:7.1f} s {seconds:7.1f} s {seconds / alone:6.1f} {wait:12.2f} s"
         click.echo(f"{name:8}{times}   {peaks}")
+
     with closing(dqlite_dbapi.connect(url)) as connection:
         is_kept = digest(connection, "id, author, body") == before
     bystander.stopping.set()
     bystander.join()
+
     is_calm = cluster.wait_leader() == leader and not bystander.mishaps
     click.echo(f"same leader, and no write of the other client failed: {is_calm}")
     click.echo("".join(f"  {each}\n" for each in bystander.mishaps), nl=False)
@@ -165,11 +172,12 @@ def on_members(folder: Path, cluster: LocalCluster, rows: int, plain: list[float
 
 
 def goes_back(url: str, moment: str, path: Path, expected: str) -> bool:
-    """Restore the database of a moment into a file; whether its rows have that checksum."""
+    """Restore the database of a moment into a file. Returns whether its checksum is `expected`."""
     began = time.monotonic()
     restore = [sys.executable, "-m", "dqlite_dbapi", "restore", url, str(path), "--at", moment]
     if subprocess.run(restore, check=False).returncode:
         return False
+
     seconds = time.monotonic() - began
     with closing(sqlite3.connect(path)) as connection:
         is_same = digest(connection) == expected
@@ -186,15 +194,18 @@ def main(megabytes: int, memory: int | None, folder: str | None) -> None:
     logging.basicConfig(format="%(message)s")
     logging.getLogger("alembic.runtime.migration.dqlite").setLevel(logging.INFO)
     rows = megabytes * 10**6 // ROW_BYTES
+
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=folder)))
         plain = on_a_file(place, rows)
+
         cluster = LocalCluster(3, directory=place)
         for number, member in enumerate(cluster.members if memory else ()):
             launcher = stack.enter_context(limited(memory or 0, number))
             cluster.members[number] = Node(
                 member.address, member.data_dir, member.id, launcher=launcher, restart=0
             )
+
         is_fine = on_members(place, stack.enter_context(cluster), rows, plain)
     sys.exit(not is_fine)
 

@@ -43,7 +43,8 @@ STEPS = {
 def measure(step: str, parents: int, keys: str) -> tuple[float, float]:
     """Return the seconds for the step and for the run, on a new member."""
     with LocalCluster(1) as cluster:
-        pid, times = cluster.members[0].pid, []
+        pid = cluster.members[0].pid
+        times = []
         assert pid is not None
 
         def upgrade(op: Operations) -> None:
@@ -56,6 +57,7 @@ def measure(step: str, parents: int, keys: str) -> tuple[float, float]:
             for sql in TABLES + [each.format(n) for n in range(CHILDREN) for each in CHILD]:
                 connection.execute(sa.text(sql), {"parents": parents})
                 connection.commit()
+
             wait_until_idle([pid])
             start = processor_time(pid)
             run_revisions(connection, [upgrade])

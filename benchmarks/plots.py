@@ -81,6 +81,7 @@ def _bars(axes: Axes, summary: writers.Summary, cells: Sequence[writers.Cell]) -
         rates = [writers.figures_of(summary, cell).get(name, {}).get("rate", 0) for cell in cells]
         places = [place - 0.4 + width * (number + 0.5) for place in range(len(cells))]
         axes.bar(places, rates, width=width, color=SIDES[name], label=writers.LABELS[name])
+
     axes.set(axisbelow=True)
     axes.grid(axis="y", alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
@@ -94,6 +95,7 @@ def _loopback(summary: writers.Summary) -> Figure:
         axes.set_xticks(range(len(writers.CLIENTS)), map(str, writers.CLIENTS))
         axes.set_title(f"{writers.WORK[work]}\n{writers.DISKS[slow]}", fontsize=9)
         axes.set(xlabel="writers")
+
     row[0].set(ylabel="commits a second, through SQLAlchemy")
     legend = row[0].get_legend_handles_labels()
     figure.legend(*legend, loc="outside upper center", ncols=2, frameon=False)
@@ -130,8 +132,12 @@ def draw(report: dict[str, Any], folder: Path) -> None:
         _save(_loopback(report["writers"]), folder / "loopback.png")
     if "service" in measured:
         _save(_service(report["writers"]), folder / "writers.png")
+
+    if not report["cases"]:
+        return
+
     drawings = {"connections": _connections, "sizes": _sizes, "latency": _latency}
-    for name, drawing in drawings.items() if report["cases"] else ():
+    for name, drawing in drawings.items():
         figure, axes = plt.subplots(figsize=(7, 3.6), layout="constrained")
         drawing(axes, report["cases"])
         axes.grid(alpha=0.3)

@@ -108,6 +108,7 @@ class Postgres(Servers):
         make_authority(self._folder)
         issue(self._folder, "server", ["member"], hosts=[HOST])
         (self._folder / "hba.conf").write_text(_ONLY_TLS, encoding="ascii")
+
         names = {
             "ssl_cert_file": "server.pem",
             "ssl_key_file": "server.key",

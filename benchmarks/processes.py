@@ -15,7 +15,7 @@ _CHILDREN_TICKS = slice(13, 15)
 
 
 def run(*command: object, **options: Any) -> str:
-    """Run a command, and return its output; OSError if it fails."""
+    """Run a command, and return its output. Raises OSError if it fails."""
     words = list(map(str, command))
     done = subprocess.run(words, capture_output=True, text=True, check=False, **options)
     if done.returncode:

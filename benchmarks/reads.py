@@ -33,18 +33,22 @@ from dqlite_dbapi.wire.requests import encode
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient
 
-ROWS, ROW_BYTES = 50_000, 1000  #: 50 MB
+ROWS = 50_000
+ROW_BYTES = 1000  #: 50 MB in all
 FOREVER = 2**64 - 1
 SELECT = "SELECT pad FROM t WHERE id = ?"
 BEAT = "SELECT at FROM beat"
 
 
 def read(seconds: float, pause: float, address: str, how: str) -> tuple[int, list[float]]:
-    """Read one member for so long; gives the number of reads, and ages in ms of some rows.
+    """Read one member for so long. Returns the number of reads, and ages in ms of some rows.
 
     pause: seconds after each read. how: the request, `QUERY` or `READ`.
     """
-    ages, count, end = [], 0, time.monotonic() + seconds
+    ages = []
+    count = 0
+    end = time.monotonic() + seconds
+
     with RawClient(address, "bench" if how == "QUERY" else None) as client:
         while time.monotonic() < end:
             count += 1
@@ -75,8 +79,10 @@ def measure(
     clocks = member_clocks(cluster)
     words = [sys.executable, __file__, "--read", str(seconds), str(pause)]
     run = partial(subprocess.run, stdout=subprocess.PIPE, check=True)
+
     used = sum(time.clock_gettime(clock) for clock in clocks)
-    transactions, begun = 0, time.monotonic()
+    transactions = 0
+    begun = time.monotonic()
     with (
         closing(dqlite_dbapi.connect(cluster.addresses, "bench", autocommit=True)) as connection,
         ThreadPoolExecutor() as pool,
@@ -89,12 +95,14 @@ def measure(
                 transactions += 1
             else:
                 time.sleep(0.01)
+
     writing = time.monotonic() - begun
     answers = [json.loads(each.result().stdout) for each in started]
     used = sum(time.clock_gettime(clock) for clock in clocks) - used
     reads = sum(count for count, _ in answers)
     if not writes:
         return {"reads a second": reads / seconds, "member CPU, us": used / max(reads, 1) * 1e6}
+
     ages = sorted(age for _, found in answers for age in found) or [0.0]
     return {
         "reads a second": reads / seconds,
@@ -152,6 +160,7 @@ def main(seconds: float, is_reader: bool, reader: tuple[str, ...]) -> None:
     if is_reader:
         click.echo(json.dumps(read(float(reader[0]), float(reader[1]), *reader[2:])))
         return
+
     with LocalCluster(3) as cluster:
         with closing(dqlite_dbapi.connect(cluster.addresses, "bench")) as connection:
             connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, pad BLOB)")
@@ -163,6 +172,7 @@ def main(seconds: float, is_reader: bool, reader: tuple[str, ...]) -> None:
                 connection.executemany("INSERT INTO t (pad) VALUES (?)", rows)
                 connection.commit()
         wait_level(cluster)
+
         leader = cluster.addresses[cluster.leader_index()]
         others = [address for address in cluster.addresses if address != leader]
         cases: dict[str, list[tuple[str, str]]] = {
@@ -172,11 +182,13 @@ def main(seconds: float, is_reader: bool, reader: tuple[str, ...]) -> None:
             "READ, two followers": [(each, "READ") for each in others],
             "READ, all three": [(each, "READ") for each in (*others, leader)],
         }
+
         for load, pause in (("", 0), (", with writes", 0), (", with writes and pauses", 0.004)):
             for name, readers in cases.items():
                 found = measure(cluster, readers, seconds, load != "", pause)
                 told = ", ".join(f"{what} {value:.1f}" for what, value in found.items())
                 click.echo(f"{name}{load}: {told}")
+
         for name, value in one_select(cluster).items():
             click.echo(f"one SELECT by key, {name}: {value:.3f} ms")
 

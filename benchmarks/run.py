@@ -112,6 +112,7 @@ class Round:
         """Let one contestant work; after an error it takes part in this case no more."""
         if turn.label in self.errors or turn.contestant not in self._ready:
             return
+
         reply = self._process(turn).order(turn.operation, n, self._case.m)
         if "error" in reply:
             self.errors[turn.label] = reply["error"]
@@ -127,13 +128,13 @@ class Round:
 
 
 def measure(case: Case, arenas: Arenas, ready: dict[str, Any], rounds: int, quick: bool) -> Any:
-    """Run one case in rounds, each in an order of its own; its summary."""
+    """Run one case in rounds, each in an order of its own, and return its summary."""
     n = max(1, case.n // 10) if quick and case.shrinks else case.n
     there = arenas.need({turn.world for turn in case.turns})
     state = Round(case, there, ready)
     try:
         for number in range(max(1, round(rounds * case.share))):
-            # Who comes before leaves its mark on caches and memory: not always the same one.
+            # Each turn affects the caches and memory of the next one, so vary the order.
             for turn in random.Random(number).sample(case.turns, len(case.turns)):
                 state.turn(turn, n)
     finally:
@@ -261,6 +262,7 @@ def _build(
             contestants.check_baseline(options.baseline)
         except contestants.AbsentError as error:
             raise click.BadParameter(str(error), param_hint="--baseline") from error
+
     return contestants.build(
         [name for name in contestants.NAMES if name in names], options.baseline
     )
@@ -330,7 +332,7 @@ def _results(plan: Plan, ready: dict[str, Any], options: Options) -> Iterator[tu
 def _measure_all(
     cases: list[Case], places: Places, ready: dict[str, Any], rounds: int, quick: bool
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the key and summary of every case in turn; one that fails is told of."""
+    """Yield the key and summary of every case in turn. A failed case's summary has the error."""
     errors = Console(stderr=True)
     arenas = Arenas(places)
     try:
@@ -379,6 +381,7 @@ def _show(report: dict[str, Any]) -> None:
         console.print(figures.render(report["cases"]))
         console.print(goals.render(report["goals"]))
     _show_comparisons(console, report)
+
     failed = {each for cell in report["writers"].values() for each in cell["absent"].items()}
     for name, reason in (*report["absent"].items(), *sorted(failed)):
         console.print(f"absent: {name}: {reason}")

@@ -38,7 +38,7 @@ class Servers(ABC):
         """Complete the background work that has piled up since `warm_up`."""
 
     def last_checkpoint(self) -> int:
-        """Return a number that grows with each checkpoint; 0 if that is not observed."""
+        """Return a number that grows with each checkpoint, or 0 if that is not observed."""
         return 0
 
     def counters(self) -> dict[str, float]:

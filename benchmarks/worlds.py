@@ -78,7 +78,10 @@ class Process:
         )
 
     def order(self, operation: str, n: int, m: int = 0) -> Reply:
-        """Send an order and wait for its answer, with `rss` added; `error` if the process ended."""
+        """Send an order and return its answer, with `rss` added.
+
+        If the process has ended, the answer has only the key `error`.
+        """
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         try:
@@ -86,6 +89,7 @@ class Process:
             self._process.stdin.flush()
         except BrokenPipeError:
             return {"error": self._last_words()}
+
         line = self._process.stdout.readline()
         if not line:
             return {"error": self._last_words()}
@@ -108,11 +112,13 @@ class Process:
         assert self._process.stdout is not None
         with suppress(BrokenPipeError):
             self._process.stdin.close()
+
         try:
             self._process.wait(10)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
+
         self._process.stdout.close()
         self._errors.close()
 
@@ -133,6 +139,7 @@ class Arena:
         folder = self._stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
         if world.slow_disk:
             self._emulate_disks(Path(folder).resolve(), places.file_system)
+
         cluster = LocalCluster(
             world.members,
             directory=folder,
@@ -143,6 +150,7 @@ class Arena:
         )
         with pinned(self._processors):
             self._stack.enter_context(cluster)
+
         leader = cluster.wait_leader()
         self.addresses = sorted(cluster.addresses, key=lambda address: address != leader)
         clocks = " ".join(map(str, member_clocks(cluster)))
@@ -156,7 +164,7 @@ class Arena:
             (folder / f"member{number}").symlink_to(disk)  # where `LocalCluster` puts the data
 
     def database(self, rows: int, blob: int) -> str:
-        """A new database with the contestants' tables; its name."""
+        """Create a database with the contestants' tables, and return its name."""
         name = f"bench{uuid.uuid4().hex}"
         with dqlite_dbapi.connect(self.addresses, name, autocommit=True) as connection:
             for sql in tables(rows, blob):

@@ -15,9 +15,13 @@ from benchmarks.emulation import Conditions
 from benchmarks.servers import Servers
 from benchmarks.worlds import Process, Reply
 
-OURS, POSTGRES, C = "writers", "writers, PostgreSQL", "C"  #: the contestants
+# The contestants.
+OURS = "writers"
+POSTGRES = "writers, PostgreSQL"
+C = "C"
 CONCURRENT = "writers, concurrent"  #: ours, with `begin=concurrent` in the URL
 BASELINE = "writers, baseline"  #: ours, of another checkout
+
 WORK = {
     "insert": "one INSERT in a transaction",
     "orm": "ORM: get, change, add, commit",
@@ -48,7 +52,8 @@ DISKS = {False: "this disk", True: "flush of 2 ms"}
 CLIENTS = (1, 16, 64)
 PROCESSES = 4
 SHARE = 0.3  #: of the rounds
-WARM_MS, WINDOW_MS = 200, 1300
+WARM_MS = 200
+WINDOW_MS = 1300
 SECURED_MS = 600  #: short turns, but in all rounds, which tells close contestants apart
 #: A service's requests take longer, and a turn has to have several of the slow ones.
 SERVICE_MS = {**dict.fromkeys(SERVICE, 3500), "service-slow": 8000, SLEEPER: 10_500}
@@ -137,7 +142,7 @@ class Clients:
             self._made = sum(each["made"] for each in self._all("warm", 0, max_clients))
 
     def turn(self, cell: Cell) -> dict[str, float]:
-        """Work for one window; the rate, and percentiles of the time of a call."""
+        """Work for one window. Returns the rate, and percentiles of the time of a call."""
         window = SECURED_MS if cell.work in SECURED else SERVICE_MS.get(cell.work, WINDOW_MS)
         if self._is_counted:
             self._all("window", window, PROCESSES)
@@ -147,6 +152,7 @@ class Clients:
         laps = sorted(lap for reply in replies for lap in reply["laps"])
         if cell.slow and cell.work != "selects" and laps[0] < FLUSH_TIME:
             raise TurnError(f"a commit took {laps[0] * 1e3:.2f} ms: it has not waited for the disk")
+
         return {
             "rate": sum(reply["calls"] for reply in replies) / window * 1000,
             "cpu": statistics.mean(reply.get("cpu", 0) for reply in replies),
@@ -227,6 +233,7 @@ class Stage:
         servers = start_servers(
             contestant, cell.conditions, self._setup, self._stack, secured=cell.secured
         )
+
         processes = []
         for number in range(1 if name == C else PROCESSES):
             environment = {
@@ -237,6 +244,7 @@ class Stage:
             }
             process = Process(contestant, [servers.address], servers.database, environment)
             processes.append(self._stack.enter_context(closing(process)))
+
         self._stack.callback(servers.release)  # before the clients disconnect
         self._clients[name] = Clients(processes, servers, self._max_clients)
 
@@ -297,7 +305,7 @@ LABELS = {
 
 
 def figures_of(summary: Summary, cell: Cell) -> dict[str, Any]:
-    """The figures of a cell by contestant; none if it was not measured."""
+    """Return the figures of a cell by contestant, or an empty dict if it was not measured."""
     return summary.get(cell.key, {}).get("contestants", {})
 
 
@@ -312,8 +320,10 @@ def _measured(summary: Summary, name: str) -> Iterator[tuple[list[str], dict[str
 def _compared_rows(summary: Summary) -> Iterator[list[str]]:
     """Rows for `COMPARED_HEADS`."""
     for first, found in _measured(summary, OURS):
-        ours, theirs = found[OURS], found.get(POSTGRES)
-        rate, slowest = f"{ours['rate']:,.0f}", f"{ours['p99'] * 1e3:.1f}"
+        ours = found[OURS]
+        theirs = found.get(POSTGRES)
+        rate = f"{ours['rate']:,.0f}"
+        slowest = f"{ours['p99'] * 1e3:.1f}"
         if theirs is None or not theirs["rate"]:
             yield [*first, rate, "", "", slowest]
         else:

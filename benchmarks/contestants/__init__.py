@@ -35,7 +35,7 @@ class Contestant(NamedTuple):
 
 
 def _run(command: Sequence[str], what: str, **environment: str) -> str:
-    """Run a command and return what it prints; `AbsentError` begins with `what`."""
+    """Run a command and return its output. If it fails, raises `AbsentError` with `what` first."""
     try:
         done = subprocess.run(
             command,
@@ -74,7 +74,9 @@ def _go() -> tuple[str, ...]:
         raise AbsentError("apt-get install golang-go golang-github-canonical-go-dqlite-dev")
     if not Path(GOPATH, "src/github.com/canonical/go-dqlite").exists():
         raise AbsentError("apt-get install golang-github-canonical-go-dqlite-dev")
-    source, what = FOLDER / "godqlite.go", "the Go program does not compile"
+
+    source = FOLDER / "godqlite.go"
+    what = "the Go program does not compile"
     # Without cgo it needs no C compiler and no headers.
     flags = {"GO111MODULE": "off", "GOPATH": GOPATH, "CGO_ENABLED": "0"}
     return (compiled(source, ["go", "build"], what, **flags),)
@@ -88,6 +90,7 @@ def _peer_python() -> str:
         root = _run(["pyenv", "root"], "pyenv").strip()
         found = sorted(Path(root, "versions").glob(f"{version}*/bin/python"))
         candidates += [str(path) for path in found]
+
     for candidate in candidates:
         check = f"import sys, venv; assert sys.version_info >= {PEER_PYTHON}"
         try:
@@ -127,11 +130,13 @@ def _unpack_postgres(target: Path) -> None:
 
 def postgres_programs() -> tuple[Path, dict[str, str]]:
     """The folder of PostgreSQL's programs, and the environment that they need."""
-    pattern, unpacked = "usr/lib/postgresql/*/bin/postgres", BUILT / "postgresql"
+    pattern = "usr/lib/postgresql/*/bin/postgres"
+    unpacked = BUILT / "postgresql"
     if not unpacked.exists():
         if program := max(Path("/").glob(pattern), default=None) or shutil.which("postgres"):
             return Path(program).parent, {}
         _unpack_postgres(unpacked)
+
     libraries = os.pathsep.join(map(str, unpacked.glob("**/lib/*-linux-*")))
     return max(unpacked.glob(pattern)).parent, {"LD_LIBRARY_PATH": libraries}
 
@@ -231,7 +236,7 @@ FOREIGN = (
 def build(
     names: Sequence[str], baseline: Path | None = None
 ) -> tuple[dict[str, Contestant], dict[str, str]]:
-    """Make what the contestants need; those that are ready, and why the others are absent."""
+    """Build the contestants. Returns those that are ready, and why the others are absent."""
     ready: dict[str, Contestant] = {}
     absent: dict[str, str] = {}
     for name in names:

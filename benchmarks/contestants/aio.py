@@ -117,6 +117,7 @@ class Contestant:
         meter = harness.Meter()
         await asyncio.gather(*map(client, cursors))
         reply = meter.reply(n * k)
+
         for connection in connections:
             await connection.close()
         return reply

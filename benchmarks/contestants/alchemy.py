@@ -53,8 +53,9 @@ class Contestant:
     def prepare(self, n: int, m: int) -> Reply:
         """Make the tables where they are this process's own: `n` rows, a blob of `m` bytes."""
         with self._engine.begin() as connection:
-            for sql in harness.tables(n, m) if self._is_local else ():
-                connection.exec_driver_sql(sql)
+            if self._is_local:
+                for sql in harness.tables(n, m):
+                    connection.exec_driver_sql(sql)
         return {}
 
     def select1(self, n: int, _: int) -> Reply:
@@ -112,6 +113,7 @@ class Contestant:
                     f"thing INTEGER REFERENCES thing (id))"
                 )
                 connection.exec_driver_sql(f"CREATE INDEX IF NOT EXISTS i{i} ON t{i} (name)")
+
         schema = sa.MetaData()
         reply = once(lambda: schema.reflect(self._engine), n)
         assert len(schema.tables) >= n

@@ -22,12 +22,14 @@ def connector(kind: str, addresses: list[str], database: str) -> Callable[..., A
 
         more = {} if kind == "driver" else {"consistency": kind}
         return lambda name=database: dqlite_dbapi.connect(addresses, name, autocommit=True, **more)
+
     if kind == "peer":
         import dqlitedbapi
 
         return lambda name=database: dqlitedbapi.connect(
             addresses[0], database=name, check_same_thread=False, max_total_rows=None
         )
+
     import sqlite3
 
     return lambda name="": sqlite3.connect(
@@ -48,8 +50,9 @@ class Contestant:
 
     def prepare(self, n: int, m: int) -> Reply:
         """Make the tables where they are this process's own: `n` rows, a blob of `m` bytes."""
-        for sql in harness.tables(n, m) if self._is_local else ():
-            self._cursor.execute(sql)
+        if self._is_local:
+            for sql in harness.tables(n, m):
+                self._cursor.execute(sql)
         return {}
 
     def _connect_once(self) -> None:
@@ -73,7 +76,8 @@ class Contestant:
 
     def insert(self, n: int, _: int) -> Reply:
         """One row, in autocommit."""
-        cursor, row = self._cursor, ("item number 1",)
+        cursor = self._cursor
+        row = ("item number 1",)
         return repeat(lambda: cursor.execute(harness.INSERT, row), n)
 
     def _transaction(self, rows: list[Any]) -> None:
@@ -154,10 +158,13 @@ class Contestant:
         threads = [threading.Thread(target=client, args=(name,), daemon=True) for name in names]
         for thread in threads:
             thread.start()
+
+        # Only the time between the two waits counts, which leaves out connecting and closing.
         barrier.wait()
         meter = harness.Meter()
         barrier.wait()
         reply = {**meter.reply(len(laps)), "clients": laps}
+
         for thread in threads:
             thread.join()
         return reply

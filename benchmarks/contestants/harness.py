@@ -146,6 +146,7 @@ def tables(rows: int, blob: int) -> list[str]:
         "CREATE TABLE written (id INTEGER PRIMARY KEY, data BLOB)",
         "CREATE TABLE thing (id INTEGER PRIMARY KEY, name TEXT, price REAL, stock INTEGER)",
     ]
+
     if rows:
         made.append(
             "INSERT INTO big SELECT i, 'item number ' || i, i * 0.5, i % 100 "

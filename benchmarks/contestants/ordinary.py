@@ -137,6 +137,7 @@ class Contestant:
     def __init__(self, kind: str, addresses: list[str], database: str) -> None:
         self._is_local = kind != "driver"
         self._url = f"{addresses[0]}/{database}"
+
         options: dict[str, Any] = {}
         if self._is_local:
             options["poolclass"] = sa.pool.StaticPool
@@ -145,10 +146,12 @@ class Contestant:
             Distant.member = RawConnection(addresses[0], database)
         url = "sqlite://" if self._is_local else f"dqlite://{self._url}"
         self._engine = sa.create_engine(url, **options)
+
         Base.metadata.create_all(self._engine)
         with self._engine.begin() as connection:
-            for sql in harness.tables(0, 0) if self._is_local else ():  # the member has them
-                connection.exec_driver_sql(sql)
+            if self._is_local:  # a member has these tables already
+                for sql in harness.tables(0, 0):
+                    connection.exec_driver_sql(sql)
             connection.execute(sa.insert(Parent), parent_rows(1, PARENTS))
             values = [{"parent_id": n % PARENTS + 1, "value": "v"} for n in range(3 * PARENTS)]
             connection.execute(sa.insert(Child), values)
@@ -374,6 +377,7 @@ class Contestant:
             source, copy, back = (f"{folder}/{name}" for name in ("source", "copy", "back"))
             with closing(sqlite3.connect(source)) as made:
                 made.executescript(";".join(harness.tables(n, 0)))
+
             url = f"dqlite://{self._url}{Path(folder).name}"
             restored = self._command([copy, f".restore {source}"], ["restore", url, source])
             return restored, self._command([copy, f".backup {back}"], ["dump", url, back])

@@ -123,7 +123,9 @@ class Looping:
     async def _rounds(self, n: int) -> Reply:
         import aio
 
-        protocol, transport, loop = self._protocol, self._transport, self._loop
+        protocol = self._protocol
+        transport = self._transport
+        loop = self._loop
 
         async def ask() -> None:
             protocol.waiter = loop.create_future()

@@ -17,7 +17,8 @@ from harness import Reply
 
 from dqlite_dbapi import sqlite3
 
-PRODUCTS, QUERIES = 500, 30
+PRODUCTS = 500
+QUERIES = 30
 TEMPLATE = "<table>{% for p in products %}<tr><td>{{ p.name }}<td>{{ p.price }}{% endfor %}"
 
 
@@ -33,11 +34,13 @@ class Contestant:
         engine = {"ENGINE": "django.db.backends.sqlite3", "NAME": name}
         settings.configure(DATABASES={"default": engine}, USE_TZ=True)
         django.setup()
+
         self._template = Engine().from_string(TEMPLATE)
         self._product = type("Product", (models.Model,), {
             "name": models.TextField(), "price": models.FloatField(db_index=True),
             "__module__": __name__, "Meta": type("Meta", (), {"app_label": "shop"}),
         })  # fmt: skip
+
         with connection.schema_editor() as editor:
             editor.create_model(self._product)
         products = [self._product(name=f"tea {n}", price=n / 4) for n in range(PRODUCTS)]

@@ -27,7 +27,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from dqlite_dbapi import Busy
 
-ACCOUNTS, LINES = 1000, 3
+ACCOUNTS = 1000
+LINES = 3
 #: Seconds for which a service's requests wait for others.
 CALL = 0.02
 SLOW_CALL = 1.0
@@ -86,7 +87,8 @@ class Cursors:
 
     def __init__(self, engine: sa.Engine, url: str, *, autocommit: bool) -> None:
         self._autocommit = autocommit
-        self._module, self._url = engine.dialect.loaded_dbapi, url.replace("+psycopg", "")
+        self._module = engine.dialect.loaded_dbapi
+        self._url = url.replace("+psycopg", "")
         mark = "%s" if engine.name == "postgresql" else "?"
         self._select, self._insert = (sql.replace("?", mark) for sql in (SELECT, INSERT))
         self._idle: list[Any] = []
@@ -160,9 +162,11 @@ class Contestant:
         self._unpooled = sa.create_engine(url, poolclass=sa.NullPool)
         self._cursors = Cursors(self._engine, url, autocommit=True)
         self._committing_cursors = Cursors(self._engine, url, autocommit=False)
+
         self._window = 0.0  # seconds
         self._failures: list[Exception] = []
         self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
+
         self._unordered = self._engine
         if "begin=concurrent" in url:
             self._unordered = sa.create_engine(
@@ -176,6 +180,7 @@ class Contestant:
             if time.monotonic() > deadline:
                 raise TimeoutError("the primary does not have two synchronous standbys")
             time.sleep(0.05)
+
         Base.metadata.create_all(self._engine)
         with Session(self._engine) as session:
             session.add_all(Account(id=number, orders=0) for number in range(ACCOUNTS))
@@ -188,6 +193,7 @@ class Contestant:
             with ExitStack() as stack:
                 for _ in range(threads):
                     stack.enter_context(engine.connect())
+
         self._insert()
         self._unit_of_work()
         gc.freeze()

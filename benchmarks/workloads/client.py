@@ -35,8 +35,11 @@ class Client:
     def __init__(
         self, workload: Workload, database: Database, number: int, loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._workload, self._database, self._number = workload, database, number
-        self._await, self._stack = loop.run_until_complete, AsyncExitStack()
+        self._workload = workload
+        self._database = database
+        self._number = number
+        self._await = loop.run_until_complete
+        self._stack = AsyncExitStack()
         self._operation: Callable[[], Any]
 
     def load(self, _n: int = 0, _m: int = 0) -> Reply:
@@ -73,7 +76,8 @@ class Client:
 
     def _repeat(self, permits: Iterator[object]) -> Reply:
         """Run an operation for each item."""
-        database, operation = self._database, self._operation
+        database = self._database
+        operation = self._operation
         laps: list[float] = []
 
         async def task() -> None:
@@ -108,7 +112,8 @@ def main(kind: str, addresses: str, database: str) -> None:
     import uvloop
 
     server = os.environ.get("BENCH_LOGIN", "") + addresses.split(",", maxsplit=1)[0]
-    workload, number = WORKLOADS[os.environ["WORKLOAD"]], int(os.environ["PROCESS"])
+    workload = WORKLOADS[os.environ["WORKLOAD"]]
+    number = int(os.environ["PROCESS"])
     url = URLS[kind].format(server, database)
     target = Database(url, int(os.environ["ORDERS"]))
     with closing(Client(workload, target, number, uvloop.new_event_loop())) as client:

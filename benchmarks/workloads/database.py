@@ -54,15 +54,18 @@ class Database:
         """Make or replace a table. `index`: the columns of a secondary index."""
         rows = list(rows)
         columns = columns.replace("BLOB", "bytea") if self.is_postgres else columns
+
         with closing(self.driver.connect(self.url)) as db:
             db.execute(f"DROP TABLE IF EXISTS {table}")
             db.execute(f"CREATE TABLE {table} ({columns})")
+
             if self.is_postgres:
                 with db.cursor().copy(f"COPY {table} FROM STDIN") as copy:
                     for row in rows:
                         copy.write_row(row)
             elif rows:
                 db.executemany(f"INSERT INTO {table} VALUES ({','.join('?' * len(rows[0]))})", rows)
+
             if index:
                 db.execute(f"CREATE INDEX {table}_index ON {table} ({index})")
             db.execute(f"ANALYZE {table}")

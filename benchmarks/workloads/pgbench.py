@@ -7,7 +7,10 @@ import random
 from benchmarks.workloads.database import Database, letters, require
 from benchmarks.workloads.pools import Connection
 
-NARROW_ROWS, WIDE_ROWS, BLOBS, BLOB_SIZE = 1000, 600, 100, 1000
+NARROW_ROWS = 1000
+WIDE_ROWS = 600
+BLOBS = 100
+BLOB_SIZE = 1000
 _BATCH = [(1, 22, 33, "twelve chars", 4.5, 66_666_666, "twelve again")] * 1000
 
 

@@ -70,12 +70,15 @@ async def pooled(
         import asyncpg
 
         pool = asyncpg.create_pool(database.url, min_size=size, max_size=size, reset=_skip_reset)
-        lend, wrap = pool.acquire, _PostgresConnection
+        lend = pool.acquire
+        wrap = _PostgresConnection
         conflicts = (asyncpg.UniqueViolationError, asyncpg.DeadlockDetectedError)
     else:
         pool = AsyncConnectionPool(database.url, min_size=size, autocommit=autocommit)
         await pool.wait()
-        lend, wrap, conflicts = pool.connection, Connection, (Busy,)
+        lend = pool.connection
+        wrap = Connection
+        conflicts = (Busy,)
 
     async def operation() -> None:
         while True:

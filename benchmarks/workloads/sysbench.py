@@ -7,7 +7,9 @@ from random import randrange
 from benchmarks.workloads.database import Database, letters, require
 from benchmarks.workloads.pools import Connection
 
-ROWS, POINT_READS, RANGE = 10_000, 10, 100
+ROWS = 10_000
+POINT_READS = 10
+RANGE = 100
 _RANGE_READS = (
     "SELECT c FROM sbtest WHERE id BETWEEN ? AND ?",
     "SELECT sum(k) FROM sbtest WHERE id BETWEEN ? AND ?",
@@ -41,6 +43,7 @@ async def read_write(connection: Connection) -> None:
         for sql in _RANGE_READS:
             low = randrange(ROWS)
             await connection.fetch(sql, low, low + RANGE - 1)
+
         counted, changed, replaced = (randrange(ROWS) for _ in range(3))
         await connection.execute("UPDATE sbtest SET k = k + 1 WHERE id = ?", counted)
         await connection.execute("UPDATE sbtest SET c = ? WHERE id = ?", letters(119), changed)

@@ -7,7 +7,8 @@ import random
 from benchmarks.workloads.database import Database, require
 from benchmarks.workloads.pools import Connection
 
-ROWS, QUERIES = 10_000, 20
+ROWS = 10_000
+QUERIES = 20
 _SELECT = "SELECT id, number FROM world WHERE id = ?"
 
 

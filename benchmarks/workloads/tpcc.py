@@ -20,8 +20,10 @@ from dqlite_dbapi import Busy, IntegrityError, run_transaction
 #: Runs a statement with its values. Returns the rows of a SELECT, else the number of changed rows.
 Run = Callable[..., Any]
 Work = Callable[[], None]
-_DISTRICT, _STOCK = "WHERE w = ? AND d = ?", "WHERE w = ? AND i = ?"
-_CUSTOMER, _ORDER = f"{_DISTRICT} AND c = ?", f"{_DISTRICT} AND o = ?"
+_DISTRICT = "WHERE w = ? AND d = ?"
+_STOCK = "WHERE w = ? AND i = ?"
+_CUSTOMER = f"{_DISTRICT} AND c = ?"
+_ORDER = f"{_DISTRICT} AND o = ?"
 
 
 class UnknownItemError(Exception):
@@ -71,11 +73,13 @@ def new_order(run: Run, w: int) -> Work:
     def add_line(o: int, n: int, sw: int, i: int, wanted: int) -> None:
         if not (item := run("SELECT price, name, data FROM item WHERE i = ?", i)):
             raise UnknownItemError
+
         sql = f"SELECT quantity, ytd, sales, info{d}, data FROM stock {_STOCK} FOR UPDATE"
         [(left, ytd, sales, info, _)] = run(sql, sw, i)
         left += (91 if left - wanted < 10 else 0) - wanted
         sql = f"UPDATE stock SET quantity = ?, ytd = ?, sales = ?, remote = remote + ? {_STOCK}"
         run(sql, left, ytd + wanted, sales + 1, int(sw != w), sw, i)
+
         sql = "INSERT INTO order_line VALUES (?, ?, ?, ?, ?, ?, NULL, ?, ?, ?)"
         run(sql, w, d, o, n, i, sw, wanted, wanted * item[0][0], info)
 
@@ -104,6 +108,7 @@ def payment(run: Run, w: int) -> Work:
         [(warehouse, _)] = run("SELECT name, address FROM warehouse WHERE w = ?", w)
         run(f"UPDATE district SET ytd = ytd + ? {_DISTRICT}", amount, w, d)
         [(district, _)] = run(f"SELECT name, address FROM district {_DISTRICT}", w, d)
+
         key = find()
         sql = "SELECT balance, paid, credit, given, family, address, discount FROM customer"
         [(balance, paid, credit, *_)] = run(f"{sql} {_CUSTOMER} FOR UPDATE", *key)
@@ -114,6 +119,7 @@ def payment(run: Run, w: int) -> Work:
             sql += ", data = ?"
             values.append(f"{key}{amount}{data}"[:500])
         run(f"{sql} {_CUSTOMER}", *values, *key)
+
         sql = "INSERT INTO history VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
         run(sql, *key, w, d, time.ctime(), amount, f"{warehouse}    {district}")
 
@@ -184,7 +190,8 @@ class Terminal:
         self._database = database
         self._warehouse = _next_warehouse(number)
         self._connection = database.driver.connect(database.url)
-        self._cursor, self._translate = self._connection.cursor(), cache(database.translate)
+        self._cursor = self._connection.cursor()
+        self._translate = cache(database.translate)
         self._deck: list[Callable[[Run, int], Work]] = []
         # By default, dqlite begins with the first write: two terminals can read the same `next_o`.
         self._conflicts = (

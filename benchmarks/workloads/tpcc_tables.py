@@ -12,9 +12,15 @@ from random import randint
 
 from benchmarks.workloads.database import Database, letters, require
 
-WAREHOUSES, DISTRICTS, ITEMS = range(1, 3), range(1, 11), 10_000
-#: Of a district. At first, each customer has one order and one payment.
-CUSTOMERS, DELIVERED, FAMILIES = 150, 75, 50
+WAREHOUSES = range(1, 3)
+DISTRICTS = range(1, 11)
+ITEMS = 10_000
+
+# Of a district. At first, each customer has one order and one payment.
+CUSTOMERS = 150
+DELIVERED = 75
+FAMILIES = 50
+
 _PAID = 1000
 _PEOPLE = list(product(WAREHOUSES, DISTRICTS, range(1, CUSTOMERS + 1)))
 
@@ -27,7 +33,8 @@ def load(database: Database) -> None:
 
 
 def _load_warehouses(database: Database) -> None:
-    items, paid = range(1, ITEMS + 1), CUSTOMERS * _PAID
+    items = range(1, ITEMS + 1)
+    paid = CUSTOMERS * _PAID
     database.fill(
         "warehouse",
         "w INTEGER PRIMARY KEY, name TEXT, address TEXT, tax INTEGER, ytd BIGINT",
@@ -42,6 +49,7 @@ def _load_warehouses(database: Database) -> None:
             for w, d in product(WAREHOUSES, DISTRICTS)
         ),
     )
+
     database.fill(
         "item",
         "i INTEGER PRIMARY KEY, name TEXT, price INTEGER, data TEXT",
@@ -60,7 +68,8 @@ def _load_warehouses(database: Database) -> None:
 
 def _load_customers(database: Database) -> None:
     def customer(w: int, d: int, c: int) -> tuple[object, ...]:
-        name, credit = (letters(12), f"name{c % FAMILIES + 1}"), "GC" if c % 10 else "BC"
+        name = (letters(12), f"name{c % FAMILIES + 1}")
+        credit = "GC" if c % 10 else "BC"
         return w, d, c, *name, letters(70), credit, 5, -_PAID, _PAID, 1, 0, letters(400)
 
     database.fill(
@@ -84,7 +93,8 @@ def _load_orders(database: Database) -> None:
         delivered, amount = (now, 0) if o <= DELIVERED else (None, randint(1, 999_999))
         return w, d, o, n, randint(1, ITEMS), w, delivered, 5, amount, letters(24)
 
-    now, lines = time.ctime(), {key: randint(5, 15) for key in _PEOPLE}
+    now = time.ctime()
+    lines = {key: randint(5, 15) for key in _PEOPLE}
     database.fill(
         "orders",
         "w INTEGER, d INTEGER, o INTEGER, c INTEGER, made TEXT, carrier INTEGER, lines INTEGER,"
@@ -97,6 +107,7 @@ def _load_orders(database: Database) -> None:
         "w INTEGER, d INTEGER, o INTEGER, PRIMARY KEY (w, d, o)",
         ((w, d, o) for w, d, o in lines if o > DELIVERED),
     )
+
     database.fill(
         "order_line",
         "w INTEGER, d INTEGER, o INTEGER, n INTEGER, i INTEGER, sw INTEGER, delivered TEXT,"
