@@ -52,14 +52,18 @@ def main(root: Path) -> None:
     """Install in `root`, a temporary folder."""
     # All of them link the libraries that this checkout has compiled, or the first of them has.
     os.environ.setdefault("DQLITE_BUILD_CACHE", str(Path(".engines/objects").absolute()))
-    repository, clone, built = root / "dqlite-python.git", root / "clone", root / "built"
+    repository = root / "dqlite-python.git"
+    clone = root / "clone"
+    built = root / "built"
     run("git", "clone", "--bare", Path.cwd(), repository, folder=root)
     run("git", "clone", repository, clone, folder=root)
+
     tools = environment(root / "tools")
     run(tools, "-m", "pip", "install", "build", folder=root)
     seconds = run(tools, "-m", "build", "--outdir", built, clone, folder=root)
     print(f"sdist, and a wheel from it: built in {seconds:.0f} s", flush=True)
-    (wheel,), (archive,) = built.glob("*.whl"), built.glob("*.tar.gz")
+    (wheel,) = built.glob("*.whl")
+    (archive,) = built.glob("*.tar.gz")
 
     # `make demo` and `make test` must work where pip may install only wheels.
     only_wheels = ["--dry-run", "--only-binary", ":all:", f"{wheel}[demo,test-core]"]

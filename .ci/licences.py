@@ -22,6 +22,7 @@ def main(folder: Path) -> None:
         texts = sorted(find_source(pin).folder.glob("LICEN[CS]E*"))
         (folder / f"LICENSE.{pin.name}").write_bytes(b"\n".join(map(Path.read_bytes, texts)))
     (folder / "LICENSE.versions").write_text("".join(f"{p.name} {p.version}\n" for p in PINS))
+
     for name, places in GNU.items():
         found = [path for place in places if (path := Path("/usr/share", place)).exists()]
         if not found:

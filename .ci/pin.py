@@ -32,7 +32,7 @@ WHOLE_FILES = ("src/vfs.c", "src/lib/serialize.h", "src/message.h", "src/request
 
 
 def find(pin: Pin, version: str) -> Release:
-    """Return that version from the first place that has it; BuildError if none has."""
+    """Return that version from the first place that has it. Raises BuildError if none has."""
     wanted = pin._replace(version=version, digest="")
     release, problems = first_release(wanted, [*local_origins(wanted), *remote_origins(wanted)])
     if release is None:
@@ -54,12 +54,15 @@ def replaced_code(release: Release, functions: Iterable[str]) -> dict[str, list[
 def print_changes(old: Release, new: Release) -> None:
     """Print a diff of the code that we replace. The compiler notices only changed signatures."""
     functions = re.findall(r"^REPLACED\((\w+)\);", WRAPPERS.read_text(encoding="utf-8"), re.M)
-    before, after = replaced_code(old, functions), replaced_code(new, functions)
+    before = replaced_code(old, functions)
+    after = replaced_code(new, functions)
     changed = [name for name in sorted(before | after) if before.get(name) != after.get(name)]
+
     for name in changed:
         labels = f"{name} in {old.version}", f"{name} in {new.version}"
         diff = unified_diff(before.get(name, []), after.get(name, []), *labels, lineterm="")
         print(*diff, sep="\n")
+
     print(f"Changed code that native/member wraps or replaces: {', '.join(changed) or 'none'}.")
     print("The functions that this code calls were not compared.")
 
@@ -71,14 +74,17 @@ def main() -> None:
     parser.add_argument("name", choices=pins)
     parser.add_argument("version", nargs="?")
     given = parser.parse_args()
+
     pin = pins[given.name]
     release = find(pin, given.version) if given.version else debian_release(pin)
     if release.digest == pin.digest:
         print(f"{pin.name} {pin.version} is pinned already")
         return
+
     if pin is DQLITE:
         os.environ.update(DQLITE_SOURCE="", DQLITE_PINNED="1")  # compare with nothing but the pin
         print_changes(read(pin, find_source(pin).folder), release)
+
     old, new = (f'version="{it.version}",\n    digest="{it.digest}"' for it in (pin, release))
     TABLE.write_text(TABLE.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
     print(f"{pin.name} {release.version} is pinned, instead of {pin.version}.")

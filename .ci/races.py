@@ -32,7 +32,8 @@ def places(report: str) -> tuple[str, ...]:
 def main(folder: str) -> int:
     """Print each kind of report in a line, and the first one of each of our kinds in full."""
     counts: Counter[tuple[str, ...]] = Counter()
-    ours, fatal = {}, []
+    ours = {}
+    fatal = []
     for path in sorted(Path(folder).glob("race.*")):
         text = path.read_text(encoding="utf-8", errors="replace")
         if end := _FATAL.search(text):
@@ -42,6 +43,7 @@ def main(folder: str) -> int:
             counts[where] += 1
             if any("native/" in place for place in where):
                 ours.setdefault(where, report)
+
     print(*fatal, *ours.values(), sep="\n\n")
     for where, count in counts.most_common():
         print(f"{count:4} {'OURS' if where in ours else 'others'}: {' | '.join(where)}")
