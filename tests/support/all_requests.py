@@ -63,6 +63,7 @@ class Trial:
         self.secret = secret
         self.archive = folder / "archive"
         self.archive.mkdir()
+
         options = {
             **PATIENT,
             **dict.fromkeys(("stop_timeout", "connect_timeout"), TIMEOUT),
@@ -88,18 +89,23 @@ class Trial:
             client = Client(self.first.address, timeout=TIMEOUT, secret=self.secret)
             stack.enter_context(client).leader()
             raw, other = (stack.enter_context(_Connection(self, self.first)) for _ in range(2))
+
             raw.execute(f"{SCHEMA} CREATE TABLE sample (v, d DATE, b BOOLEAN)")
             raw.execute("CREATE TABLE large (v)")
             self._checkpoint(raw)
+
             raw.ask(Request.ADD, self.second.id, self.second.address)
             _eventually(lambda: raw.ask(Request.ASSIGN, self.second.id, 0) or True)
+
             _statements(raw)
             _other_requests(raw, other)
             assert not client.verify(TIMEOUT).has_differences
             client.health()
+
             last = client.inspect().entries
             raw.execute(INSERT, "last")
             _eventually(lambda: self._archived() > last)
+
             raw.ask(Request.TRANSFER, self.second.id)
             _eventually(lambda: client.leader() == self.second.address)
             with _Connection(self, self.second) as leader:
@@ -167,6 +173,7 @@ def _statements(raw: _Connection) -> None:
     assert raw.execute_many(len(SAMPLES), INSERT, *SAMPLES).done == len(SAMPLES)
     for sql in STATEMENTS:
         raw.query(sql)
+
     for sql in (SELECT, *FAILING):
         for request in (
             (Request.EXEC_SQL, 0),
@@ -179,6 +186,7 @@ def _statements(raw: _Connection) -> None:
             raw.send(*request, sql, ())
             fails = raw.receive().kind == Response.FAILURE
             assert fails == (sql in FAILING) or request[0] == Request.READ  # it has a time limit
+
     for schema in (0, 1):
         statement = raw.ask(Request.PREPARE, 0, f"{INSERT} RETURNING *", schema=schema)[1]
         for kind in (Request.EXEC, Request.QUERY):
@@ -199,11 +207,13 @@ def _other_requests(raw: _Connection, other: _Connection) -> None:
     ):
         raw.send(*request)
         raw.read()
+
     other.execute(BEGIN)
     other.query("INSERT INTO counted VALUES (1, randomblob(3)) RETURNING *")
     with suppress(Refused):  # under valgrind, the transaction can cost too much for a replay
         raw.execute(INSERT, "causes a replay")
     other.execute("COMMIT")
+
     # A receipt takes the answer into the log.
     enrolled = Enrolled(other)
     for kind in (Request.EXEC_SQL, Request.QUERY_SQL):

@@ -51,7 +51,8 @@ class Page:
     """A tab of the browser; `problems` has the errors of its console."""
 
     def __init__(self, reads: int, writes: int) -> None:
-        self._reads, self._writes = reads, writes
+        self._reads = reads
+        self._writes = writes
         self._numbers = itertools.count(1)
         self._rest = b""
         self._session: str | None = None
@@ -130,12 +131,14 @@ def browser(profile: Path) -> Iterator[Page]:
     from_us, to_browser = _high_pipe()
     from_browser, to_us = _high_pipe()
     log = os.open(profile / "log", os.O_WRONLY | os.O_CREAT)
+
     actions = [(os.POSIX_SPAWN_DUP2, here, there)
                for here, there in ((log, 1), (log, 2), (from_us, 3), (to_us, 4))]  # fmt: skip
     words = [program, *_FLAGS, f"--user-data-dir={profile}"]
     pid = os.posix_spawn(program, words, dict(os.environ), file_actions=actions)
     for end in (from_us, to_us, log):
         os.close(end)
+
     try:
         yield Page(from_browser, to_browser)
     finally:

@@ -151,7 +151,8 @@ def _names(parameter: click.Parameter) -> list[str]:
 
 def _item(parameter: click.Parameter) -> str:
     """Return for example "**`--timeout SECONDS`** (above 0; default: `60.0`). Time ..."."""
-    name, facts = ", ".join(_names(parameter)), [_allowed(parameter.type)]
+    name = ", ".join(_names(parameter))
+    facts = [_allowed(parameter.type)]
     if isinstance(parameter, click.Option):
         name += "" if parameter.is_flag else f" {parameter.metavar or 'VALUE'}"
         facts.append(_default(parameter))

@@ -33,7 +33,8 @@ def crashes() -> Iterator[list[str]]:
 
     An abort while a member stops is not in it: `stop` and `close` raise NodeStopError for that.
     """
-    handler, log = _Crashes(), logging.getLogger("dqlite_node")
+    handler = _Crashes()
+    log = logging.getLogger("dqlite_node")
     log.addHandler(handler)
     try:
         yield handler.found

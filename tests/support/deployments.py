@@ -79,7 +79,7 @@ class Deployment:
     def get(self, path: str = "/") -> int:
         """Return the process id that the shop answers with.
 
-        OSError if no answer comes, and AssertionError if it is an error.
+        Raises OSError if no answer comes, and AssertionError if it is an error.
         """
         with closing(http.client.HTTPConnection("127.0.0.1", self.port, PATIENCE)) as connection:
             connection.request("GET", path)

@@ -34,12 +34,14 @@ VALUES = (None, -(2**63), 2**63 - 1, 1.5, float("inf"), -1e-300, "", "a'b", "\u0
 def fill(database: sqlite3.Connection) -> None:
     """Create all objects, and fill the tables."""
     database.executescript(SCHEMA)
+
     database.executemany(
         "INSERT INTO plain (rowid, a, b, c, d) VALUES (?, ?, ?, ?, ?)",
         [(n * 7 - 3, None if n else 5, v, v, v) for n, v in enumerate(VALUES)],
     )
     database.execute("INSERT INTO plain VALUES (0, CAST(x'41004200' AS TEXT), 'z', NULL)")
     database.execute("INSERT INTO plain VALUES (0, CAST(x'ff41' AS TEXT), x'00', 1)")
+
     database.executemany("INSERT INTO keyed VALUES (?, ?)", [(-5, "x"), (9, None), (10, 2.0)])
     database.execute('INSERT INTO "odd ""name" VALUES (\'r\', 3)')
     database.executemany("INSERT INTO counted (v) VALUES (?)", [(n,) for n in range(50)])
@@ -48,12 +50,14 @@ def fill(database: sqlite3.Connection) -> None:
     database.executemany("INSERT INTO made (a, b) VALUES (?, ?)", [(1, 2), (3, 4)])
     database.executemany("INSERT INTO child VALUES (?, ?)", [(1, 9), (2, None)])
     database.executemany("INSERT INTO backward VALUES (?, 0)", [(10,), (20,)])
+
     database.executemany(
         "INSERT INTO words (rowid, title, body) VALUES (?, ?, ?)",
         [(3, "one", "a quick fox"), (70, "two", "a lazy dog")],
     )
     database.execute("INSERT INTO older (docid, body) VALUES (8, 'a quick cat')")
     database.execute("INSERT INTO boxes VALUES (5, 1.25, 2.5)")
+
     database.execute("ANALYZE")
     database.commit()
 

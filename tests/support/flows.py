@@ -82,15 +82,19 @@ class ScriptedCluster:
 
     def run(self, flow: Generator[Any, Any, Any]) -> Any:
         """Run a flow to its end."""
-        address, limit = "", 0.0
+        address = ""
+        limit = 0.0
         answer: Any = None
         error: Error | None = None
+
         try:
             while True:
                 effect = flow.throw(error) if error else flow.send(answer)
                 answer = error = None
+
                 if isinstance(effect, Open):
-                    address, limit = effect.address, effect.timeout
+                    address = effect.address
+                    limit = effect.timeout
                     self.opened.append(address)
                     if self.members.get(address, "refused") == "refused":
                         error = ConnectionLost("refused", address=address)

@@ -17,7 +17,8 @@ from tests.support.leaders import wait_until_level
 from tests.support.waiting import wait_until
 
 OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
-RIGHT, WRONG = b"pay 1000", b"pay 9000"
+RIGHT = b"pay 1000"
+WRONG = b"pay 9000"
 PAYMENT = "CREATE TABLE payment AS SELECT 'pay 1000' AS what"
 
 

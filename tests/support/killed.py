@@ -23,7 +23,8 @@ def killed_at(
     `calls`: owners and names of the functions that count. Calls of threads that run already do not,
     such as those that read the logs of the session's members.
     """
-    left, others = number, set(threading.enumerate()) - {threading.current_thread()}
+    left = number
+    others = set(threading.enumerate()) - {threading.current_thread()}
 
     def counted(function: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from dqlite_dbapi.util.durable import write_file
 
-OLD, NEW = "0ld" * 11, "n3w" * 11
+OLD = "0ld" * 11
+NEW = "n3w" * 11
 
 
 def replace_secrets(path: Path, *lines: str) -> Path:

@@ -85,7 +85,8 @@ class MadeLog:
 
     def elect(self) -> None:
         """Begin a new term."""
-        self.term, self.open = self.term + 1, ""
+        self.term += 1
+        self.open = ""
         self._add(BARRIER, bytes(8))
 
     def begin(self, name: str, size: int, step: int = 1, part: int = 2) -> None:
@@ -93,16 +94,19 @@ class MadeLog:
         pages, self._after = self._change(name, size, step)
         items = list(pages.items())
         self._left = [dict(items[at : at + part]) for at in range(0, len(items), part)]
-        self.open, self._place = name, 0
+        self.open = name
+        self._place = 0
         self.go_on()
 
     def go_on(self, count: int = 1) -> None:
         """Add so many parts, or all that are left."""
         for _ in range(min(count, len(self._left))):
-            name, pages = self.open, self._left.pop(0)
+            name = self.open
+            pages = self._left.pop(0)
             self._place += 1
             if not self._left:
-                self.databases[name], self.open = self._after, ""
+                self.databases[name] = self._after
+                self.open = ""
             self._add(COMMAND, command(name, pages, self._place, commits=not self._left))
 
     def save(self, directory: Path, each: int) -> list[Segment]:
@@ -114,9 +118,11 @@ class MadeLog:
 
 def random_log(seed: int, count: int = 80) -> MadeLog:
     """Return a log of three databases in which all happens that can."""
-    chance, log = random.Random(seed), MadeLog()
+    chance = random.Random(seed)
+    log = MadeLog()
     while len(log.entries) < count:
-        name, kind = chance.choice("abc"), chance.randrange(20)
+        name = chance.choice("abc")
+        kind = chance.randrange(20)
         if log.open and kind < 12:
             log.go_on(chance.randrange(1, 4))
         elif log.open and kind == 12:

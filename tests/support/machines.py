@@ -26,7 +26,8 @@ class Machines:
         """Make a node without starting it; without `arguments` it lists all addresses."""
         if not arguments:
             options = {"cluster": self.addresses, **options}
-        address, folder = self.addresses[number], str(self.folders[number])
+        address = self.addresses[number]
+        folder = str(self.folders[number])
         node = Node(address, folder, *arguments, **{**self._options, **options})
         self._stack.callback(node.close, handover=False)
         self.nodes.append(node)

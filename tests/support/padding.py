@@ -14,7 +14,8 @@ class Reader:
     """Walks through `data`. `faults` names the places that should be zeros, and are not."""
 
     def __init__(self, data: bytes) -> None:
-        self.data, self.offset = data, 0
+        self.data = data
+        self.offset = 0
         self.faults: set[str] = set()
 
     @property
@@ -45,7 +46,8 @@ class Reader:
         kinds = set()
         try:
             while True:
-                kind, size = self._number(), self._number()
+                kind = self._number()
+                size = self._number()
                 kinds.add(kind)
                 if kind == APPEND_ENTRIES:
                     self._take(4 * WORD)
@@ -114,7 +116,8 @@ class Reader:
         """`gap`: bytes between the headers and the contents of the entries."""
         entries = []
         for _ in range(self._number()):
-            _term, kind = self._number(), self._number(1)
+            _term = self._number()
+            kind = self._number(1)
             self._zeros(3, "the header of an entry")
             entries.append((kind, self._number(4)))
         self._take(gap)

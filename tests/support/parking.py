@@ -13,9 +13,13 @@ from tests.support.waiting import wait_until
 
 BEGIN = "BEGIN /*concurrent*/ DEFERRED"
 RETRIED = "/*retried*/"
-BUSY, CONFLICT, ENDED = 5, 517, 265
-ADD, COUNT = "INSERT INTO t (v) VALUES (?)", "UPDATE counter SET n = n + 1"
-_PATIENT, _HASTY = 60_000, 100  # ms
+BUSY = 5
+CONFLICT = 517
+ENDED = 265
+ADD = "INSERT INTO t (v) VALUES (?)"
+COUNT = "UPDATE counter SET n = n + 1"
+_PATIENT = 60_000  # ms
+_HASTY = 100  # ms
 
 
 class Writers(ExitStack):
@@ -26,7 +30,8 @@ class Writers(ExitStack):
 
     def __init__(self, address: str, database: str) -> None:
         super().__init__()
-        self.address, self.database = address, database
+        self.address = address
+        self.database = database
         self.plain = self.open()
         self.plain.execute(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE); CREATE TABLE other (n);"

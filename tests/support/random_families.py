@@ -45,8 +45,10 @@ class Family:
     def revision(self) -> Callable[[Operations], None]:
         """Return a revision that writes, changes a table, and may write again."""
         pick = self._random.choice
-        before, after = self._writes(), pick([[], [], self._writes()])
-        table, column = pick("abc"), f"extra{next(self._numbers)}"
+        before = self._writes()
+        after = pick([[], [], self._writes()])
+        table = pick("abc")
+        column = f"extra{next(self._numbers)}"
         rebuilds = pick([False, True])
 
         def upgrade(op: Operations) -> None:
@@ -64,9 +66,13 @@ class Family:
     def any_revision(self) -> Callable[[Operations], None]:
         """Return a `revision`, or one that changes triggers, replaces a table or adds children."""
         pick = self._random.choice
-        table, n, number = pick("abc"), pick([1, 2, 3]), next(self._numbers)
-        child, name = pick("bc"), f"{table}_stamp"
-        parent, drop = PARENTS[child], f"DROP TRIGGER IF EXISTS {name}"
+        table = pick("abc")
+        n = pick([1, 2, 3])
+        number = next(self._numbers)
+        child = pick("bc")
+        name = f"{table}_stamp"
+        parent = PARENTS[child]
+        drop = f"DROP TRIGGER IF EXISTS {name}"
         trigger = (
             f"CREATE TRIGGER {name} AFTER UPDATE OF note ON {table} BEGIN"
             f" UPDATE {table} SET note = note || '+{pick('12')}' WHERE id = new.id; END"
@@ -106,12 +112,17 @@ class Family:
 
     def _writes(self) -> list[str]:
         pick = self._random.choice
-        table, n, number = pick("abc"), pick([1, 2, 3]), next(self._numbers)
-        into, its_name = f"INTO {table} (id, name) VALUES", f"'{table}{n}'"
+        table = pick("abc")
+        n = pick([1, 2, 3])
+        number = next(self._numbers)
+
+        into = f"INTO {table} (id, name) VALUES"
+        its_name = f"'{table}{n}'"
         delete = f"DELETE FROM {table} WHERE id = {n}"
         new = f"{into} ({n}, 'new{number}')"
         children = [child for child, parent in PARENTS.items() if parent == table]
         detach = [f"UPDATE {child} SET up = NULL WHERE up = {n}" for child in children]
+
         return pick(
             [
                 [delete],

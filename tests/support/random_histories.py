@@ -53,7 +53,8 @@ class History:
             options = {"nullable": chance.random() < 0.7, "server_default": self._maybe("2", 0.2)}
             parts.append(lambda n=name, k=kind, o=options: sa.Column(n, k(), **o))
         parts += [self._constraint(name) for name in chance.sample(list(types), 3)]
-        indexed, options = chance.choice(list(types)), {"sqlite_autoincrement": self._maybe(True)}
+        indexed = chance.choice(list(types))
+        options = {"sqlite_autoincrement": self._maybe(True)}
         rows = [{name: values[n] for name, (_, values) in types.items()} for n in range(3)]
 
         def upgrade(op: Any) -> None:
@@ -65,7 +66,8 @@ class History:
         return upgrade
 
     def _constraint(self, column: str) -> Make:
-        name, action = self._maybe(self._name("k")), self._maybe("CASCADE")
+        name = self._maybe(self._name("k"))
+        action = self._maybe("CASCADE")
         return self.random.choice([
             partial(sa.CheckConstraint, f"{column} <> {self._name('1')}0", name=name),
             partial(sa.UniqueConstraint, column, name=name),
@@ -74,10 +76,12 @@ class History:
 
     def following(self, table: sa.Table) -> Callable[[Any], None]:
         """Return a revision with one batch for `table`."""
-        self._table, chance = table, self.random
+        self._table = table
+        chance = self.random
         self._free = [column.name for column in table.columns if column.name != "id"]
         chance.shuffle(self._free)
-        calls, arguments = self._calls, self._arguments = [], {}
+        calls = self._calls = []
+        arguments = self._arguments = {}
         kinds = [
             self._add_column, self._add_column, self._drop_column, self._add_again, self._rename,
             self._set_type, self._set_type, self._set_null, self._set_default, self._add_constraint,
@@ -122,7 +126,8 @@ class History:
         self._call("alter_column", self._free.pop(), new_column_name=self._name("c"))
 
     def _set_type(self) -> None:
-        name, (kind, _) = self._free.pop(), self.random.choice(TYPES)
+        name = self._free.pop()
+        (kind, _) = self.random.choice(TYPES)
         old = self._maybe(self._table.c[name].type)
         self._calls.append(lambda b: b.alter_column(name, type_=kind(), existing_type=old))
 
@@ -134,7 +139,8 @@ class History:
         self._call("alter_column", self._free.pop(), server_default=self._maybe("3"))
 
     def _add_constraint(self) -> None:
-        column, name = self._free.pop(), self._name("k")
+        column = self._free.pop()
+        name = self._name("k")
         kind = self.random.choice(["check", "unique", "key"])
         if kind == "check":
             self._call("create_check_constraint", name, f"{column} <> {self._name('1')}0")
@@ -169,13 +175,15 @@ class History:
             self._arguments["table_args"] = lambda: [make()]
 
     def _reflect_args(self) -> None:
-        column, nullable = self._table.c[self._free.pop()], self.random.random() < 0.5
+        column = self._table.c[self._free.pop()]
+        nullable = self.random.random() < 0.5
         self._arguments["reflect_args"] = lambda: [
             sa.Column(column.name, column.type, nullable=nullable, primary_key=column.primary_key)
         ]
 
     def _copy_from(self) -> None:
-        table, is_unique = self._table, self.random.random() < 0.5
+        table = self._table
+        is_unique = self.random.random() < 0.5
 
         def copy() -> sa.Table:
             made = table.to_metadata(sa.MetaData())

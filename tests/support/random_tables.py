@@ -87,7 +87,8 @@ class Schema:
         self.has_rowid = True
         self._add_key()
         if chance.random() < 0.35:
-            number, kind = len(self.columns), chance.choice(["STORED", "VIRTUAL", ""])
+            number = len(self.columns)
+            kind = chance.choice(["STORED", "VIRTUAL", ""])
             head = chance.choice(["AS", "GENERATED ALWAYS AS"])
             clause = f"{head} (length({{{chance.randrange(number)}}}) + 1) {kind}"
             self.columns[number] = Column(self.free.pop(), "INTEGER", {"AS": clause})
@@ -97,7 +98,8 @@ class Schema:
             self._add_object(f"o{number}")
 
     def _column(self, number: int) -> Column:
-        chance, name = self.random, self.free.pop()
+        chance = self.random
+        name = self.free.pop()
         column = Column(name, chance.choice(STRICT_TYPES if self.is_strict else TYPES))
         column.value = quote(name)
         column.comment = chance.choice(["", "", f" -- it's {number}, (\n", f" /* {number}) */\n"])
@@ -130,7 +132,9 @@ class Schema:
     def _add_constraint(self, name: str | None) -> None:
         chance = self.random
         first, second = (f"{{{n}}}" for n in chance.sample(self.plain, 2))
-        kind, is_inline = chance.choice(["UNIQUE", "CHECK", "FOREIGN"]), chance.random() < 0.5
+        kind = chance.choice(["UNIQUE", "CHECK", "FOREIGN"])
+        is_inline = chance.random() < 0.5
+
         if kind == "CHECK":
             sql = f"CHECK ({chance.choice(CHECKS).format(first, second)})"
             inline = sql
@@ -144,6 +148,7 @@ class Schema:
             inline = f"REFERENCES {chance.choice(['parent', 'uncle (id)'])}{chance.choice(ACTIONS)}"
             inline += chance.choice(["", " NOT DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"])
             sql = f"FOREIGN KEY ({first}) {inline}"
+
         part = Part(kind, name, sql, inline if is_inline else None)
         if not self.has_key_on(part):
             self.parts.append(part)
@@ -163,7 +168,8 @@ class Schema:
 
     def _add_object(self, name: str) -> None:
         one, two = (f"{{{n}}}" for n in self.random.sample(self.plain, 2))
-        table, log = quote(self.table), f"INSERT INTO log SELECT '{name}',"
+        table = quote(self.table)
+        log = f"INSERT INTO log SELECT '{name}',"
         kind, sql = self.random.choice([
             ("INDEX", f"INDEX {name} ON {table} ({one} COLLATE nocase DESC)"),
             ("INDEX", f"UNIQUE INDEX {name} ON {table} ({one}, {two})"),
@@ -204,12 +210,14 @@ class Schema:
                 inline[part.columns[0]] += f" {head}{part.inline}"
             elif not part.sql.startswith("CREATE"):
                 constraints.append((head + part.sql, ""))
+
         lines = [
             (f"{{{n}}} {c.type} {' '.join(c.clauses.values())}{inline[n]}", c.comment)
             for n, c in self.columns.items()
         ] + constraints
         body = "".join(f" {text},{comment}" for text, comment in lines[:-1]) + "".join(lines[-1])
         options = ["STRICT"] * self.is_strict + ["WITHOUT ROWID"] * (not self.has_rowid)
+
         statements = [
             "CREATE TABLE parent (id INTEGER PRIMARY KEY)",
             "CREATE TABLE uncle (id INTEGER PRIMARY KEY)",
@@ -235,16 +243,19 @@ class Changes:
     """
 
     def __init__(self, schema: Schema) -> None:
-        self.schema, self.random = schema, schema.random
+        self.schema = schema
+        self.random = schema.random
         self.calls: list[Callable[[Any], Any]] = []
         self.is_impossible = False
         self.losses: list[str] = []
         self.recreate = "always" if self.random.random() < 0.2 else "auto"
+
         #: The names by which operations call the columns, which are those before the batch.
         self._keys = {number: column.name for number, column in schema.columns.items()}
         self._touched: set[int] = set()
         self._doomed: list[int] = []
         self._is_pinned = {0} if any(part.kind == "PRIMARY" for part in schema.parts) else set()
+
         kinds = [
             self._add_column, self._drop_column, self._rename, self._swap, self._take_name,
             self._set_null, self._set_type, self._set_default, self._add_constraint,
@@ -253,6 +264,7 @@ class Changes:
         while not self.calls:
             for _ in range(self.random.randint(1, 4)):
                 self.random.choice(kinds)()
+
         for number in self._doomed:
             self._remove(number)
 
@@ -265,12 +277,16 @@ class Changes:
         return number
 
     def _add_column(self) -> None:
-        schema, chance = self.schema, self.random
+        schema = self.schema
+        chance = self.random
         declared = chance.choice(list(NEW_TYPES)[: 3 if schema.is_strict else 4])
-        column, options, more = Column(schema.free.pop(), declared), {}, []
+        column = Column(schema.free.pop(), declared)
+        options = {}
+        more = []
         number = 100 + len(self._keys)
         if chance.random() < 0.15:
-            source, is_stored = self._pick(), chance.random() < 0.5
+            source = self._pick()
+            is_stored = chance.random() < 0.5
             column.clauses["AS"] = f"AS (length({{{source}}})){' STORED' * is_stored}"
             more.append(lambda: sa.Computed(self._text(f"length({{{source}}})"), is_stored))
         elif chance.random() < 0.6:
@@ -278,12 +294,14 @@ class Changes:
             column.clauses["DEFAULT"] = f"DEFAULT {default}"
             options["server_default"] = sa.text(default)
         if chance.random() < (0.5 if options else 0.05):
-            column.clauses["NOT NULL"], options["nullable"] = "NOT NULL", False
+            column.clauses["NOT NULL"] = "NOT NULL"
+            options["nullable"] = False
         if not more and chance.random() < 0.25:
             sql = f"FOREIGN KEY ({{{number}}}) REFERENCES parent (id) ON DELETE CASCADE"
             schema.parts.append(Part("FOREIGN", None, sql))
             more.append(lambda: sa.ForeignKey("parent.id", ondelete="CASCADE"))
-        order, place = list(schema.columns.items()), {}
+        order = list(schema.columns.items())
+        place = {}
         at = len(order)
         if self.recreate == "always" and chance.random() < 0.5:
             at = chance.randrange(len(order))
@@ -387,14 +405,19 @@ class Changes:
         self._call("alter_column", self._keys[number], type_=NEW_TYPES[declared])
 
     def _set_default(self) -> None:
-        number, default = self._pick(), self.random.choice([None, *DEFAULTS[:5]])
+        number = self._pick()
+        default = self.random.choice([None, *DEFAULTS[:5]])
         self.schema.columns[number].clauses["DEFAULT"] = f"DEFAULT {default}" if default else ""
         self._call("alter_column", self._keys[number], server_default=default and sa.text(default))
 
     def _add_constraint(self) -> None:
-        first, second, name = self._pick(), self._pick(), f"new {len(self.calls)}"
+        first = self._pick()
+        second = self._pick()
+        name = f"new {len(self.calls)}"
         condition = self.random.choice(CHECKS).format(f"{{{first}}}", f"{{{second}}}")
-        key, kind = [self._keys[first]], self.random.choice(["CHECK", "CHECK", "UNIQUE", "FOREIGN"])
+        key = [self._keys[first]]
+        kind = self.random.choice(["CHECK", "CHECK", "UNIQUE", "FOREIGN"])
+
         part = Part(kind, name, {
             "CHECK": f"CHECK ({condition})",
             "UNIQUE": f"UNIQUE ({{{first}}})",
@@ -403,6 +426,7 @@ class Changes:
         if self.schema.has_key_on(part):
             return
         self.schema.parts.append(part)
+
         if kind == "CHECK":
             for old in [p for p in self.schema.parts if p.kind == kind and p.name is None]:
                 if set(old.columns) == set(part.columns):
@@ -425,7 +449,9 @@ class Changes:
             self._call("drop_constraint", part.name or part.alias)
 
     def _add_index(self) -> None:
-        number, name, is_unique = self._pick(), f"ix{len(self.calls)}", self.random.random() < 0.3
+        number = self._pick()
+        name = f"ix{len(self.calls)}"
+        is_unique = self.random.random() < 0.3
         table = quote(self.schema.table)
         sql = f"CREATE {'UNIQUE ' * is_unique}INDEX {name} ON {table} ({{{number}}})"
         self.schema.parts.append(Part("INDEX", name, sql))

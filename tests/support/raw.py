@@ -20,11 +20,12 @@ class Refused(Exception):
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(code, text)
-        self.code, self.text = code, text
+        self.code = code
+        self.text = text
 
 
 class RawClient:
-    """One socket to one member. `ConnectionLost` if the member closes it."""
+    """One socket to one member. Reads raise `ConnectionLost` if the member closes it."""
 
     def __init__(
         self,

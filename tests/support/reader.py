@@ -59,7 +59,8 @@ class Block(NamedTuple):
 
 def blocks(page: Path, *languages: str) -> list[Block]:
     """The page's blocks, from top to bottom; if `languages` are given, only those in them."""
-    found, text = [], page.read_text(encoding="utf-8")
+    found = []
+    text = page.read_text(encoding="utf-8")
     for each in FENCE.finditer(text):
         code = textwrap.dedent(each["code"])
         output = textwrap.dedent(each["output"] or "") or "".join(PRINTED.findall(code))
@@ -73,7 +74,8 @@ def blocks(page: Path, *languages: str) -> list[Block]:
 def installed_by(extra: str, *others: str) -> set[str]:
     """The distributions that `pip install .[extra] others` brings."""
     project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]
-    seen, wanted = set(), [f"{project['name']}[{extra}]", *others]
+    seen = set()
+    wanted = [f"{project['name']}[{extra}]", *others]
     while wanted:
         requirement = Requirement(wanted.pop())
         name = canonicalize_name(requirement.name)
@@ -181,13 +183,16 @@ class Reader:
                     stderr=stderr,
                     start_new_session=True,
                 )
+
             self._groups.append(shell.pid)
             shell.wait()
             printed, logged, variables = (path.read_text("utf-8") for path in (out, err, state))
+
         assert shell.returncode == 0, script + printed + logged
         assert "Traceback" not in logged, script + logged
         if re.fullmatch(r"python (?!-m).*\s*", script) and not self._may_log:
             assert logged == ""
+
         self.environment = dict(each.split("=", 1) for each in variables.split("\0")[:-1])
         self._directory = Path(self.environment["PWD"])
         return printed

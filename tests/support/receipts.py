@@ -30,7 +30,8 @@ class Enrolled:
     """A connection that has enrolled. `serial`: that of its last numbered request."""
 
     def __init__(self, raw: RawClient) -> None:
-        self.raw, self.serial = raw, 0
+        self.raw = raw
+        self.serial = 0
         self.renew()
 
     def renew(self) -> None:

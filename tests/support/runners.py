@@ -78,7 +78,8 @@ class Aio:
     """The asyncio driver. Functions run in a thread, with a connection that looks blocking."""
 
     def __init__(self, loop: LoopThread, threads: Executor) -> None:
-        self._loop, self._threads = loop, threads
+        self._loop = loop
+        self._threads = threads
         self._behind: dict[Any, Any] = {}
 
     def connect(self, *args: Any, **options: Any) -> Any:

@@ -60,16 +60,19 @@ class SwallowingProxy(FakeServer):
                 member.settimeout(120)
                 member.recv(1)  # until the member closes it
                 return False
+
             if data.startswith(_ENROL):  # which has an answer of its own
                 member.sendall(_ENROL)
                 member.recv(65536)
             member.sendall(data.removeprefix(_ENROL))
             member.recv(65536)
+
             if mishap != "answer":
                 if callable(mishap):
                     mishap()
                 client.recv(1)
             return False
+
         member.sendall(data)
         return bool(data)
 

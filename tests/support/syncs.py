@@ -31,7 +31,8 @@ class Synced:
 @contextmanager
 def syncs(monkeypatch: pytest.MonkeyPatch) -> Iterator[Synced]:
     """Note the syncs in the `with` block."""
-    synced, fsync = Synced(), os.fsync
+    synced = Synced()
+    fsync = os.fsync
 
     def noted(descriptor: int) -> None:
         fsync(descriptor)

@@ -17,7 +17,8 @@ from tests.support.certificates import Certificates
 from tests.support.logins import OLD
 from tests.support.raw import RawClient
 
-OWN, OTHER = "shop", "payroll"  #: the database of the users of named databases, and another one
+OWN = "shop"  #: the database of the users of named databases
+OTHER = "payroll"
 #: Name -> role and databases.
 USERS = {
     "reader": ("reader", None),
