@@ -363,6 +363,8 @@ def _service_rows(summary: Summary) -> Iterator[list[str]]:
 def _sleeper_rows(summary: Summary) -> Iterator[list[str]]:
     """Rows for `SLEEPER_HEADS`."""
     for name, each in figures_of(summary, SLEEPER_CELL).items():
+        if name == BASELINE:  # it has a table of its own
+            continue
         numbers = each["longest"] * 1e3, each["repeated"], each["rate"]
         yield [LABELS[name], *(f"{number:,.0f}" for number in numbers)]
 
