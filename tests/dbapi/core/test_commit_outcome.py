@@ -335,7 +335,7 @@ def test_outcome_lookup_ends_at_the_run_transaction_deadline(driver, db, lose, o
 
 
 @either_loss
-def test_outcome_lookup_after_the_timeout_works_only_for_ddl(db, lose, monkeypatch, loss):
+def test_lost_write_past_the_time_limit_is_unknown_unless_it_is_ddl(db, lose, monkeypatch, loss):
     sending = commit_outcome.OutcomeTracker._before_send
     monkeypatch.setattr(
         commit_outcome.OutcomeTracker,

@@ -88,7 +88,7 @@ def test_timeout_of_a_check_does_not_stay_on_the_connection(pool_of, capabilitie
         assert (connection._io._limit, connection.executor.needs_slow_path) == (30, False)
 
 
-def test_a_check_takes_no_lock(pool_of):
+def test_check_leaves_no_transaction_open_with_begin_immediate(pool_of):
     pool = pool_of(min_size=2, begin="immediate", busy_timeout=0.01)
     pool.wait()
     pool.check()
