@@ -151,7 +151,6 @@ nav:
       - how-to/contribute.md
       - explanation/architecture.md
       - reference/code-map.md
-      - explanation/archive.md
       - reference/protocol.md
       - reference/engine.md
       - changelog.md

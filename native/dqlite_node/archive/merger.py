@@ -2,7 +2,7 @@
 
 Merging has two halves that share no state: one stores a merged segment, and the other reads it back
 and removes what it replaces. So a leader may be killed at any point, and two may merge at once.
-docs/explanation/archive.md has the rules.
+README.md has the rules.
 """
 
 from __future__ import annotations

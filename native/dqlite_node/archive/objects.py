@@ -1,6 +1,6 @@
 """The objects of an archive: their names, and how each is stored and read.
 
-docs/explanation/archive.md explains the design.
+README.md explains the design.
 
 | name | content |
 |---|---|

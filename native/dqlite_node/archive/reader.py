@@ -1,6 +1,6 @@
 """Restores from an archive: picks the generation and base backup for a time, or says why not.
 
-docs/explanation/archive.md has the rules.
+README.md has the rules.
 """
 
 from __future__ import annotations

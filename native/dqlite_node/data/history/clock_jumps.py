@@ -2,7 +2,7 @@
 
 Each transaction has a monotonic timestamp, which ignores clock jumps, and the wall clock's offset
 from it (native/member/replication/stamps.c). Histories and archives are ordered by timestamp; a
-"time" is a wall-clock time. Both are in microseconds. See docs/explanation/archive.md.
+"time" is a wall-clock time. Both are in microseconds. See archive/README.md.
 """
 
 from __future__ import annotations
