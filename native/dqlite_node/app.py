@@ -89,7 +89,7 @@ class App(AppCompat):
         client_options: Further options for every connection that the application makes.
         **node_options: Further options of `Node`. The application's connections use `secret_file`
             or `secret`, unless they get a `user`. Sizes are in bytes, and times in seconds unless
-            the name ends in `_ms`.
+            stated otherwise.
 
     Keyword Args:
         bind_address: Where to listen, such as `0.0.0.0:9001`. Default: `address`.

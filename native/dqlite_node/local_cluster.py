@@ -58,7 +58,7 @@ class LocalCluster:
             `close` removes.
         ports: A port for each member; by default free ones, which are reserved until `close`.
         **node_options: Keywords for each `Node`. Sizes are in bytes, and times in seconds unless
-            the name ends in `_ms`.
+            stated otherwise.
 
     Keyword Args:
         restart: Restart a crashed member at most this many times a minute. Default: 0, so that a

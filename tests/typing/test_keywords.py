@@ -11,6 +11,7 @@ from typing import get_type_hints
 
 import pytest
 
+import sqlalchemy_dqlite
 from dqlite_dbapi import Client, ConnectionPool, ConnectKeywords, Options, aio, connect
 from dqlite_dbapi.core.cluster import SQL_OPTIONS
 from dqlite_dbapi.core.pool import Hooks
@@ -140,3 +141,10 @@ def test_dir_lists_the_classes_of_dqlite_node_before_their_first_use():
 def test_entry_points_can_be_imported_without_docstrings():
     program = "from dqlite_node import App; print(App.__doc__)"
     assert subprocess.check_output([sys.executable, "-BOO", "-c", program], text=True) == "None\n"
+
+
+@pytest.mark.parametrize(
+    "name", ["lock", "try_lock", "acquire_lock", "release_lock", "wait_for_change"]
+)
+def test_annotations_of_the_dialects_functions_resolve_at_run_time(name):
+    assert "return" in get_type_hints(getattr(sqlalchemy_dqlite, name))

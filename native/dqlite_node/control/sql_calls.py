@@ -28,7 +28,8 @@ class SqlCalls:
     """
 
     def __init__(self, others: Sequence[str], timeout: float) -> None:
-        """`others`: addresses of other members. `timeout`: seconds for a call, with failovers."""
+        # No docstring, which editors would show for `Node`. `others`: addresses of other members.
+        # `timeout`: seconds for a call, with failovers.
         self._others = tuple(others)
         self._sql_timeout = timeout
         self._sql_lock = threading.RLock()
