@@ -21,12 +21,6 @@ COLUMNS = {
     "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory", FILE),
     "linearizable": (LINEARIZABLE,),
 }
-#: The short table, for users: the keys of its cases, and its columns.
-HEADLINE = (
-    *("select1", "connect", "insert-3-disk", "many", "fetch", "clients-16"),
-    *("core-insert", "core-select", "orm-insert", "orm-load"),
-)
-HEADLINE_COLUMNS = ("driver", "SQLAlchemy", "go-dqlite", "sqlite3")
 #: Units that the pages write in another way than the terminal.
 UNITS = {"us": "µs", "x": "times"}
 
@@ -37,16 +31,16 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def _cases(cases: Iterable[dict[str, Any]], columns: Sequence[str]) -> str:
-    """Return a table of medians, without the cases that have none in these columns."""
+def _cases(cases: Iterable[dict[str, Any]]) -> str:
+    """Return a table of medians, without the cases that have none in `COLUMNS`."""
     rows = []
     for case in cases:
         medians = {each[0]: each[1] for each in figures.cells(case)}
-        found = ([medians[name] for name in COLUMNS[each] if name in medians] for each in columns)
+        found = ([medians[name] for name in COLUMNS[each] if name in medians] for each in COLUMNS)
         cells = [each[0] if each else "" for each in found]
         if any(cells):
             rows.append([case["title"], UNITS.get(case["unit"], case["unit"]), *cells])
-    return table(("case", "unit", *columns), rows)
+    return table(("case", "unit", *COLUMNS), rows)
 
 
 def _run(report: dict[str, Any]) -> str:
@@ -67,8 +61,6 @@ def tables(report: dict[str, Any]) -> dict[str, str]:
     found = {name: table(*each) for name, each in compared.items()}
     if found.keys() & {"writers", "cheap writers"}:
         found["run of writers"] = _run(report)
-    for name in found.keys() & {"service", "secured", "modelled"}:
-        found[f"run of {name}"] = _run(report)
     if "commits" in found:
         machine = report["machine"]
         found["run of commits"] = (
@@ -77,8 +69,7 @@ def tables(report: dict[str, Any]) -> dict[str, str]:
         )
     if cases := report["cases"]:
         found["run"] = _run(report)
-        found["cases"] = _cases(cases.values(), list(COLUMNS))
-        found["headline"] = _cases((cases[k] for k in HEADLINE if k in cases), HEADLINE_COLUMNS)
+        found["cases"] = _cases(cases.values())
     return found
 
 

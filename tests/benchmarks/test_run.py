@@ -340,9 +340,8 @@ def test_a_page_names_missing_contestants_only_if_there_are_any() -> None:
     assert page.tables({**report(), "absent": {}})["run"].endswith(" at the start.")
 
 
-@pytest.mark.parametrize("name", ["docs/explanation/performance.md", "benchmarks/README.md"])
-def test_the_pages_call_the_cases_by_their_titles(name: str) -> None:
-    text = (ROOT / name).read_text(encoding="utf-8")
+def test_the_page_calls_the_cases_by_their_titles() -> None:
+    text = (ROOT / "benchmarks/README.md").read_text(encoding="utf-8")
     rows = text.partition("\n| case | unit |")[2].partition("\n<!-- end -->")[0].splitlines()[2:]
     assert rows
     assert {row.split(" | ")[0][2:] for row in rows} <= {each.title for each in cases.CASES}
@@ -354,9 +353,8 @@ def test_docs_have_a_marker_for_each_generated_table() -> None:
     assert all(f"<!-- {name} -->" in text for name in page.tables(report()))
 
 
-def test_the_short_table_has_cases_that_are_measured() -> None:
-    assert set(page.HEADLINE) <= {each.key for each in cases.CASES}
-    assert page.tables(report())["headline"].endswith("| SELECT 1 | µs | 3.00 |  |  |  |")
+def test_the_table_of_cases_has_medians_and_empty_cells_for_absent_contestants() -> None:
+    assert "| SELECT 1 | µs | 3.00 |  |  |  |" in page.tables(report())["cases"]
 
 
 def test_a_contestant_that_cannot_be_built_is_absent_with_the_reason(
