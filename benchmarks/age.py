@@ -22,7 +22,7 @@ from benchmarks.archive_requests import REGULAR
 from benchmarks.archive_site import CACHE_SIZE, MB, PATIENCE, RATE, Cost, Site
 from dqlite_node.archive.writer import MAX_LAG
 from tests.releases.builds import RELEASES
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 #: The last release that does not merge.
 EARLIER = next(each for each in RELEASES if each.version == "0.4.0")

@@ -28,7 +28,7 @@ from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.contents import read_identity
 from tests.releases.builds import Release
 from tests.support.launchers import of_release, running_first, with_constants
-from tests.support.pools import wait_until
+from tests.support.waiting import wait_until
 
 MB = 10**6
 CACHE_SIZE = 32 * MB
