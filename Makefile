@@ -70,9 +70,6 @@ docs: ready-site ## build the documentation in build/site; a warning is an error
 doctest: ready-test ## run the code in README.md and docs/
 	@$(run) -m pytest tests/docs
 
-api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
-	@$(run) -m tests.releases.api $(BASE)
-
 clean: ## remove what the other targets made
 	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
 	find dqlite_dbapi native -name "*.so" -delete
@@ -81,6 +78,9 @@ clean: ## remove what the other targets made
 
 release-check: ready-environment ## run all that a release needs, or what has not passed yet (three hours; ARGS=--list, ARGS=--full)
 	@$(run) .ci/release_check.py $(ARGS)
+
+api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
+	@$(run) -m tests.releases.api $(BASE)
 
 wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
 	@sh .ci/wheel.sh $(ARGS)
