@@ -114,7 +114,7 @@ upgrade: ready-test-core ## replace members one by one: those of a release, with
 compatibility: ready-test-core ## build the last release from git: its API, its data, and a rolling upgrade
 	@$(run) -m pytest tests/releases -m "not release" $(ARGS)
 
-compatibility-all: ready-test-core ## the same for the release of each file format
+compatibility-all: ready-test ## the same for the release of each file format
 	@$(run) -m pytest tests/releases $(ARGS)
 
 newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
