@@ -51,7 +51,8 @@ def test_build_requirements_include_all_packages_that_the_smoke_test_needs():
     lists = re.findall(r"^(?:requires|dependencies) = \[(.*?)\]", text, re.M | re.S)
     build, members = (set(re.findall(r'"(.*?)"', each)) for each in lists)
     missing = sorted(re.match(r"\w+", each)[0] for each in members - build)
-    assert missing == ["cryptography", "scramp"]  # the trial's members have no secret
+    # The trial's members have no secret, and compress with zlib.
+    assert missing == ["cryptography", "isal", "scramp"]
 
 
 def test_failed_smoke_test_fails_the_build(tmp_path):

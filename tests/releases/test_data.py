@@ -17,7 +17,16 @@ import pytest
 import dqlite_dbapi
 from dqlite_node import Node, NodeStartError
 from tests.node.archive.test_archive import PATIENT_STOP
-from tests.releases.builds import ARCHIVES, DIRECTORIES, PARTS, PROGRAMS, SUBFOLDER, USERS, run
+from tests.releases.builds import (
+    ARCHIVES,
+    BRANCHES,
+    DIRECTORIES,
+    PARTS,
+    PROGRAMS,
+    SUBFOLDER,
+    USERS,
+    run,
+)
 from tests.releases.marks import each_release
 from tests.support.directories import content_of, url_in
 from tests.support.raw import RawClient
@@ -198,7 +207,9 @@ def test_older_release_reads_both_sides_of_a_forked_archive(
             contents(dqlite_dbapi.connect(address, "shop"), script)
     with pytest.raises(RuntimeError, match="has forked"):
         command("history", archive, "--check")
-    for place, script in ((archive, LATER), (archive / "branch-1", TODAY)):
+    # A release that knows of forks refuses to choose a side.
+    main_line = archive / "branch-0" if release.format >= BRANCHES else archive
+    for place, script in ((main_line, LATER), (archive / "branch-1", TODAY)):
         words = "restore", place, f"{place.name}.db", "--at", "now", "--database", "shop"
         run(python_of(release), "-m", "dqlite_dbapi", *words)
         assert contents(sqlite3.connect(f"{place.name}.db")) == after(FIRST, script)
