@@ -165,6 +165,7 @@ def test_restore_resumes_after_ctrl_c(run, other, tmp_path):
         "SHA256 (words.sql) = {0}\n",
         "\ufeff{1}  words.sql\n",
         "{2}  other.sql\n{0}  words.sql\n",
+        "{2}  old-words.sql\n{2}  words.sql.gz\n{0}  ./words.sql\n",
         "\r\nAlgorithm  Hash  Path\r\n---------  ----  ----\r\nSHA256  {1}  C:\\words.sql\r\n",
     ],
 )
