@@ -317,6 +317,9 @@ def certs(
     Each certificate gets its own key. If DIRECTORY has no certificate authority to sign them, the
     command creates one first.
     """
+    if ids and not members:
+        click.echo("--id has no effect without --member", err=True)
+
     requests: list[tuple[str, list[str], list[str]]] = []
     for member in members:
         hosts = [host.strip() for host in member.split(",") if host.strip()]

@@ -85,13 +85,17 @@ def _require_file(
     return path
 
 
+def _is_given(parameter: str) -> bool:
+    source = click.get_current_context().get_parameter_source(parameter)
+    return source is ParameterSource.COMMANDLINE
+
+
 def _check_load_options(options: dict[str, Any]) -> None:
     """Refuse load options with `--at`; only warn about those that existing scripts may pass."""
     if options["extensions"]:
         raise click.UsageError("--extension cannot be combined with --at, which copies whole pages")
-    context = click.get_current_context()
     for name in options:
-        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+        if _is_given(name):
             say(f"dqlite-py: --{name} has no effect with --at", err=True)
 
 
@@ -129,6 +133,9 @@ def restore(
     With --at, the command writes the database as it was at TIME to a new FILE, and does not change
     the cluster. `dqlite-py history` shows which times you can restore.
     """
+    if _is_given("style") and options["sql"] is None:
+        say("dqlite-py: --format has no effect without --sql", err=True)
+
     at_options = {name: options.pop(name) for name in _AT_ONLY}
     if until is not None:
         _check_load_options(options)

@@ -218,3 +218,18 @@ def test_times_round_trip_at_the_end_of_daylight_saving_time(monkeypatch):
     finally:
         monkeypatch.undo()
         time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("words", "warnings"),
+    [
+        (["--format", "csv"], ["--format has no effect without --sql"]),
+        (["--batch", "5"], ["--batch has no effect with --at"]),
+        (["--format", "csv", "--sql", "SELECT 1"], []),
+        ([], []),
+    ],
+)
+def test_restore_warns_of_flags_without_effect(run, orders, tmp_path, words, warnings):
+    done = run("restore", orders, tmp_path / "then.db", "--at", "now", *words)
+    assert done.exit_code == exit_status.DONE
+    assert re.findall(r"--\w+ has no effect.*", done.stderr) == warnings

@@ -76,6 +76,13 @@ def test_ids_are_in_the_certificate(tmp_path):
     assert load(files(tmp_path, "localhost"), "localhost:1").own.ids == {3, 5}
 
 
+@pytest.mark.parametrize(("role", "warns"), [("--client", True), ("--member", False)])
+def test_id_without_a_member_prints_a_warning(tmp_path, role, warns):
+    done = run(tmp_path, role, "localhost", "--id", 3)
+    assert done.exit_code == 0
+    assert ("--id has no effect" in done.output) == warns
+
+
 @pytest.mark.parametrize(
     "arguments", [["--member", ","], ["--member", "bücher"], ["--client", "ca"]]
 )
