@@ -191,7 +191,10 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             )
         elif answer >> WEIGHT_BITS == JoinState.AUTO:
             candidates.append(address)
-    if not candidates and _defers_to_others(settings):
+
+    # A tiebreaker cannot tell other tiebreakers from members with bootstrap=False.
+    is_fallback = not candidates and _defers_to_others(settings)
+    if is_fallback:
         candidates = [settings.address, *settings.others]
 
     if missing:
@@ -202,6 +205,8 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
         problem = "no member may bootstrap the cluster: all have bootstrap=False (--no-bootstrap)"
     elif (first := min(candidates, key=str.lower)) != settings.address:
         problem = f"waiting for {first} to bootstrap the cluster"
+        if is_fallback:
+            problem += "; if it has bootstrap=False (--no-bootstrap), remove that option"
     else:
         return True
     raise ClusterJoinError(

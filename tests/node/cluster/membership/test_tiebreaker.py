@@ -27,6 +27,13 @@ from tests.support.leaders import STEADY
 
 SECRET = "5f" * 32
 INTERVAL = 10.0
+ADDRESSES = ["a:9001", "b:9001", "c:9001"]
+
+
+def new_member(address, **options):
+    """The settings of a member that waits for the others of `ADDRESSES`."""
+    shared = {"data_dir": "data", "bind_address": "127.0.0.1:9001", "cluster": ADDRESSES}
+    return Settings.from_json({**shared, "roles": {}, "address": address, **options})
 
 
 @pytest.fixture
@@ -57,16 +64,7 @@ def test_commits_that_only_the_tiebreaker_has_reach_the_next_leader(three, event
     ("tiebreakers", "first"), [("", "a"), ("a", "b"), ("ab", "c"), ("abc", "a")]
 )
 def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first):
-    shared = {
-        "data_dir": "data",
-        "bind_address": "127.0.0.1:9001",
-        "cluster": ["a:9001", "b:9001", "c:9001"],
-        "roles": {},
-    }
-    members = [
-        Settings.from_json({**shared, "address": address, "tiebreaker": address[0] in tiebreakers})
-        for address in shared["cluster"]
-    ]
+    members = [new_member(address, tiebreaker=address[0] in tiebreakers) for address in ADDRESSES]
 
     bootstrapping = []
     for member in members:
@@ -75,6 +73,13 @@ def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first)
             assert join._is_first(member, answers)
             bootstrapping.append(member.address[0])
     assert bootstrapping == [first]
+
+
+def test_a_tiebreaker_names_the_option_that_keeps_the_servers_from_bootstrapping():
+    servers = [new_member(address, bootstrap=False) for address in ADDRESSES[:2]]
+    answers = [join.waiting_weight(server) for server in servers]
+    with pytest.raises(ClusterJoinError, match=r"waiting for a:9001 .* bootstrap=False"):
+        join._is_first(new_member("c:9001", tiebreaker=True), answers)
 
 
 @pytest.mark.slow
