@@ -268,14 +268,14 @@ def wipe(app):
         path.write_bytes(text)
 
 
-def test_damaged_yaml_files_prevent_the_start(hosts):
+@pytest.mark.parametrize("name", ["cluster.yaml", "info.yaml"])
+def test_damaged_yaml_files_prevent_the_start(hosts, name):
     one = hosts(1)
     with one.make(0) as app:
         app.ready()
-    for name in ("cluster.yaml", "info.yaml"):
-        (app.data_dir / name).write_text("ID: 5")
-        with pytest.raises(NodeStartError):
-            one.make(0).start()
+    (app.data_dir / name).write_text("ID: 5")
+    with pytest.raises(NodeStartError, match=name):
+        one.make(0).start()
 
 
 def test_data_without_identity_is_refused(hosts):
