@@ -93,10 +93,10 @@ key_option = click.option("--key", metavar="FILE", help="Key file of an encrypte
 def history(url: Options | str, key: str | None, most: int, check: bool) -> None:
     """Show how far back you can restore, and large changes.
 
-    By default, members keep about 200,000 small commits; an archive reaches further. A large change
-    is a transaction that deleted or updated many rows, dropped a table, removed a database, or
-    wrote more than 8 MB, as migrations do. Each is listed with the last time before it, which you
-    can pass to `restore --at`. Jumps of the leader's clock are listed too.
+    Members keep only recent commits; an archive reaches further. A large change is a transaction
+    that deleted or updated many rows, dropped a table, removed a database, or wrote more than 8 MB,
+    as migrations do. Each is listed with the last time before it, which you can pass to
+    `restore --at`. Jumps of the leader's clock are listed too.
     """
     from dqlite_node.archive.restore import check_all, periods
     from dqlite_node.archive.restore_points import show_stamp
