@@ -77,6 +77,9 @@ class Connection(engine.Connection):
     SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
     """
 
+    # Polars recognises SQLAlchemy's connections by the module of their class.
+    __module__ = engine.Connection.__module__
+
     #: The transaction of the last migration, if a revision has ended it and no other has begun.
     ended_by_migration: Transaction | None = None
 
