@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from alembic.util import CommandError
@@ -20,6 +21,7 @@ from dqlite_dbapi.sql import classify
 
 from .. import internals
 from ..active_migrations import ActiveRun, note_second_connection, run_on_database_of
+from ..checks.dialect_name import warn_of_test_for_sqlite
 from ..connection import Transaction
 from ..raw_connection import MISSING_SCHEMA
 from ..schema_changes.broken_dependents import Dependents
@@ -243,6 +245,9 @@ class Run:
             self._run(self._supervisor.begin_write())
             if self._dependents is None and not step.info.is_stamp:
                 self._dependents = Dependents(self._supervisor.tracker)
+            # A stamp has no revision, and a program's own step may have no file.
+            if path := getattr(getattr(step, "revision", None), "path", None):
+                warn_of_test_for_sqlite(self._connection.dialect, Path(path))
             self._supervisor.progress.begin(step.short_log)
             yield step
             if self._commits_each:  # Alembic has not, if the revision ended its transaction
