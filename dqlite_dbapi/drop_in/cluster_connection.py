@@ -75,7 +75,7 @@ class _ProcessConverters(Converters):
         # `sqlite3` takes an empty text for NULL, which is never converted.
         return None if custom is None else with_bytes(lambda raw: custom(raw) if raw else None)
 
-    def _for_decltype(self, declared: str) -> Converter | None:
+    def _for_decltype(self, declared: str, fallback: Converter | None) -> Converter | None:
         return self._registered(declared)
 
     def _for_type_code(self, name: str, code: int) -> Converter | None:

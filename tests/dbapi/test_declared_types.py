@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import date
 from decimal import Decimal
 
 import pytest
@@ -61,3 +62,37 @@ def test_table_with_many_typed_columns_is_readable(typed):
     typed.execute(f"CREATE TABLE wide ({columns})")
     typed.execute("INSERT INTO wide (c0) VALUES ('a'), ('b'), ('c')")
     assert [row[0] for row in typed.execute("SELECT * FROM wide")] == ["a", "b", "c"]
+
+
+BUILT_IN = ("date", "datetime", "timestamp", "boolean")
+
+
+def converted(connection, declared, values, converters=BUILT_IN):
+    """Store and read `values`, with converters that return their own name and what they get."""
+    for name in converters:
+        connection.register_converter(name, lambda raw, name=name: (name, raw))
+    connection.execute(f"CREATE TABLE u (a {declared})")
+    connection.executemany("INSERT INTO u VALUES (?)", [(value,) for value in values])
+    return [value for (value,) in connection.execute("SELECT a FROM u")]
+
+
+@pytest.mark.parametrize("declared", BUILT_IN)
+def test_converter_of_the_declared_type_gets_each_kind_of_value(typed, declared):
+    found = converted(typed, declared.upper(), ["2026-01-31", "2026-01-31 10:00", 0, 2, 1.5, b"x"])
+    expected = [b"2026-01-31", b"2026-01-31 10:00", b"0", b"2", b"1.5", b"x"]
+    assert found == [(declared, raw) for raw in expected]
+
+
+@pytest.mark.parametrize("declared", ["DATE", "BOOLEAN"])
+@pytest.mark.parametrize("text", [str, bytes])
+def test_empty_dates_and_booleans_are_not_converted(typed, declared, text):
+    typed.text_factory = text
+    assert converted(typed, declared, [None, "", b""]) == [None, text(), b""]
+
+
+@pytest.mark.parametrize(
+    ("declared", "other"), [("DATETIME", "timestamp"), ("TIMESTAMP", "datetime")]
+)
+def test_value_chooses_the_converter_if_the_declared_type_has_none(typed, declared, other):
+    found = converted(typed, declared, ["2026-01-31", "2026-01-31 10:00", 7, 1.5], [other])
+    assert found == [date(2026, 1, 31), (other, b"2026-01-31 10:00"), (other, b"7"), 1.5]
