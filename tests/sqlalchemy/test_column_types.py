@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
+from sqlalchemy.dialects import sqlite
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 
 from sqlalchemy_dqlite import insert
@@ -227,3 +228,45 @@ def test_times_are_stored_as_utc(make_engine, caplog, kind, is_native):
 def test_an_unknown_time_zone_is_refused(make_engine):
     with pytest.raises(sa.exc.ArgumentError, match="utc or naive, not 'CET'"):
         make_engine("&timezone=CET")
+
+
+@pytest.mark.parametrize(
+    ("base", "method", "value", "stored"),
+    [
+        (sqlite.DATETIME, "bind_processor", datetime(2026, 1, 5), "2026-01-05 00:00:00.000000"),
+        (sqlite.TIME, "result_processor", time(13), "13:00:00.000000"),
+        (sqlite.DATE, "bind_processor", date(2026, 1, 5), "2026-01-05"),
+    ],
+)
+def test_ignored_processor_of_a_subclass_warns_once(
+    connection, own_log, base, method, value, stored
+):
+    own = type("Own", (base,), {method: lambda *_: repr})
+    table = table_of(own(), own())
+    table.create(connection)
+    connection.execute(table.insert(), {"a": value, "b": value})
+
+    assert connection.execute(table.select()).all() == [(value, value)]
+    assert connection.scalar(sa.text("SELECT a FROM t")) == stored
+    (message,) = own_log.messages
+    assert f"{method}() of {own.__module__}.Own" in message
+    assert "TypeDecorator" in message
+
+
+def test_own_date_format_and_type_decorator_apply_without_a_warning(connection, own_log):
+    class Hours(sqlite.DATETIME):
+        def __init__(self):
+            super().__init__(storage_format="%(year)d/%(month)d/%(day)d %(hour)d")
+
+    class InUtc(sa.TypeDecorator):
+        impl = Hours
+        cache_ok = True
+
+        def process_bind_param(self, value, dialect):
+            return value.astimezone(timezone.utc)
+
+    table = table_of(InUtc())
+    table.create(connection)
+    connection.execute(table.insert(), {"a": MOMENT})
+    assert connection.scalar(sa.text("SELECT a FROM t")) == "2026/1/5 21"
+    assert not own_log.messages
