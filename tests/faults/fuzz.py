@@ -9,7 +9,7 @@ import random
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, TypeAlias
 
@@ -17,13 +17,14 @@ from dqlite_dbapi import Error, NotSupportedError, connect
 from dqlite_node import LocalCluster
 from tests.faults.matrix.checkers.sets import check_elements
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
+from tests.faults.transactions.both_drivers import done
 
 SEED = int(os.environ.get("DQLITE_CANCEL_SEED", str(random.SystemRandom().getrandbits(32))))
 FROZEN = 0.03  #: seconds for which the member stands still
 INSERT = "INSERT INTO t VALUES (?)"
 LONG = "WITH RECURSIVE c(n) AS (SELECT ?1 UNION ALL SELECT n + 1 FROM c LIMIT 3000) SELECT n FROM c"
 
-Steps: TypeAlias = Generator[Any, Any, None]
+Steps: TypeAlias = Coroutine[Any, Any, None]
 
 
 class Job:
@@ -56,99 +57,98 @@ class Job:
 
 
 # --- operations -----------------------------------------------------------------------------------
-# Each yields what it called: the result itself, or with asyncio what is to be awaited for it.
 
 
-def _begin(connection: Any) -> Steps:
+async def _begin(connection: Any) -> None:
     if connection.autocommit:
-        yield connection.execute("BEGIN IMMEDIATE")
+        await done(connection.execute("BEGIN IMMEDIATE"))
 
 
-def write(connection: Any, job: Job) -> Steps:
+async def write(connection: Any, job: Job) -> None:
     """One INSERT, committed by itself or by `commit`."""
     del job.rows[1:]
     job.is_deciding = connection.autocommit
-    yield connection.execute(INSERT, job.rows)
+    await done(connection.execute(INSERT, job.rows))
     job.is_deciding = True
-    yield connection.commit()
+    await done(connection.commit())
 
 
-def write_returning(connection: Any, job: Job) -> Steps:
+async def write_returning(connection: Any, job: Job) -> None:
     """One INSERT that gives its row back."""
     del job.rows[1:]
     job.is_deciding = connection.autocommit
-    cursor = yield connection.execute(f"{INSERT} RETURNING id", job.rows)
-    assert (yield cursor.fetchall()) == [(job.rows[0],)]
+    cursor = await done(connection.execute(f"{INSERT} RETURNING id", job.rows))
+    assert await done(cursor.fetchall()) == [(job.rows[0],)]
     job.is_deciding = True
-    yield connection.commit()
+    await done(connection.commit())
 
 
-def write_many(connection: Any, job: Job) -> Steps:
+async def write_many(connection: Any, job: Job) -> None:
     """`executemany`, of which autocommit keeps each row by itself."""
     job.is_deciding = connection.autocommit
     job.is_whole = not connection.autocommit
-    cursor = yield connection.executemany(INSERT, [(row,) for row in job.rows])
+    cursor = await done(connection.executemany(INSERT, [(row,) for row in job.rows]))
     assert cursor.rowcount == len(job.rows)
     job.is_deciding = True
-    yield connection.commit()
+    await done(connection.commit())
 
 
-def transaction(connection: Any, job: Job) -> Steps:
+async def transaction(connection: Any, job: Job) -> None:
     """Several statements and a commit, with a long result that is left half read."""
-    yield from _begin(connection)
+    await _begin(connection)
     for row in job.rows:
-        yield connection.execute(INSERT, (row,))
-    cursor = yield connection.execute(LONG, (0,))
-    assert (yield cursor.fetchone()) == (0,)
+        await done(connection.execute(INSERT, (row,)))
+    cursor = await done(connection.execute(LONG, (0,)))
+    assert await done(cursor.fetchone()) == (0,)
     job.is_deciding = True
-    yield connection.commit()
+    await done(connection.commit())
 
 
-def script(connection: Any, job: Job) -> Steps:
+async def script(connection: Any, job: Job) -> None:
     """A script with its own BEGIN and COMMIT."""
     inserts = [f"INSERT INTO t VALUES ({row});" for row in job.rows]
     job.is_deciding = True
-    yield connection.executescript("\n".join(["BEGIN;", *inserts, "COMMIT;"]))
+    await done(connection.executescript("\n".join(["BEGIN;", *inserts, "COMMIT;"])))
 
 
-def undo(connection: Any, job: Job) -> Steps:
+async def undo(connection: Any, job: Job) -> None:
     """Several statements and a rollback."""
     job.keeps = False
-    yield from _begin(connection)
+    await _begin(connection)
     for row in job.rows:
-        yield connection.execute(INSERT, (row,))
-    yield connection.rollback()
+        await done(connection.execute(INSERT, (row,)))
+    await done(connection.rollback())
 
 
-def long_read(connection: Any, job: Job) -> Steps:
+async def long_read(connection: Any, job: Job) -> None:
     """A result of several messages, read in pieces and perhaps not to its end."""
     job.keeps = False
     first = job.rows[0]
-    cursor = yield connection.execute(LONG, (first,))
-    rows = yield cursor.fetchmany(random.randint(1, 2000))
+    cursor = await done(connection.execute(LONG, (first,)))
+    rows = await done(cursor.fetchmany(random.randint(1, 2000)))
     if random.random() < 0.5:
-        rows += yield cursor.fetchall()
+        rows += await done(cursor.fetchall())
         assert len(rows) == 3000
     assert rows == [(first + n,) for n in range(len(rows))]
-    yield cursor.close()
+    await done(cursor.close())
 
 
-def linearizable_read(connection: Any, job: Job) -> Steps:
+async def linearizable_read(connection: Any, job: Job) -> None:
     """A read that a quorum confirms."""
     job.keeps = False
-    cursor = yield connection.execute("SELECT ?", job.rows[:1], consistency="linearizable")
-    assert (yield cursor.fetchall()) == [(job.rows[0],)]
+    cursor = await done(connection.execute("SELECT ?", job.rows[:1], consistency="linearizable"))
+    assert await done(cursor.fetchall()) == [(job.rows[0],)]
 
 
-def fresh_connection(connection: Any, job: Job) -> Steps:
+async def fresh_connection(connection: Any, job: Job) -> None:
     """A connection made for one write."""
     del job.rows[1:]
     timeout = connection.timeout
-    made = yield job.connect(timeout=timeout, connect_timeout=timeout)
+    made = await done(job.connect(timeout=timeout, connect_timeout=timeout))
     job.made.append(made)
     job.is_deciding = True
-    yield made.execute(INSERT, job.rows)
-    yield made.close()
+    await done(made.execute(INSERT, job.rows))
+    await done(made.close())
 
 
 OPERATIONS = (write, write_returning, write_many, transaction, script, undo, long_read)

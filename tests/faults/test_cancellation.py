@@ -1,17 +1,19 @@
 """Calls interrupted at random moments: afterwards a connection answers right, and rows are kept.
 
-Each trial runs one operation, written once for both drivers, and interrupts it somewhere; now and
-then somebody else uses the same connection meanwhile. Then `rollback()` and a query with a value of
-its own must work at once. In the end the table holds what was acknowledged, nothing of what failed
-for certain, and unknown work wholly or not at all. `DQLITE_CANCEL_TRIALS` sets the number of
-operations of each driver that are to be hit, `DQLITE_CANCEL_SEED` repeats the choices of a run.
+`test_transactions.py` puts faults at each request of one program. These trials add random timing,
+a connection that two callers share, and a search for leaks.
+
+Each trial runs one operation, written once for both drivers, and interrupts it somewhere. It rolls
+back only if `in_transaction` says so, and a query must then work at once. In the end the table
+holds what was acknowledged, nothing of what failed for certain, and unknown work wholly or not at
+all. `DQLITE_CANCEL_TRIALS` sets the number of operations of each driver that are to be hit, and
+`DQLITE_CANCEL_SEED` repeats the choices of a run.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import inspect
 import itertools
 import os
 import random
@@ -28,6 +30,7 @@ import pytest
 from dqlite_dbapi import aio, connect
 from dqlite_node import LocalCluster
 from tests.faults.fuzz import OPERATIONS, Fuzz, Steps
+from tests.faults.transactions.both_drivers import block_on, done
 
 TRIALS = int(os.environ.get("DQLITE_CANCEL_TRIALS", "1000"))
 PATIENCE = 20.0  #: seconds for a call that nobody interrupts
@@ -59,6 +62,18 @@ def table(single: LocalCluster, database: str) -> str:
     return database
 
 
+async def question(connection: Any, number: int) -> None:
+    cursor = await done(connection.execute("SELECT ?", (number,)))
+    assert await done(cursor.fetchall()) == [(number,)]
+
+
+async def question_afterwards(connection: Any, number: int) -> None:
+    if connection.in_transaction:
+        await done(connection.rollback())
+    await question(connection, number)
+    assert not connection.in_transaction
+
+
 # --- sync -----------------------------------------------------------------------------------------
 
 
@@ -66,19 +81,12 @@ def _raise(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def run(steps: Steps) -> None:
-    value = None
-    with suppress(StopIteration):
-        while True:
-            value = steps.send(value)
-
-
 def cancelled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     """Cancel from another thread."""
     timer = threading.Timer(delay, connection.cancel)
     timer.start()
     try:
-        run(steps)
+        block_on(steps)
     finally:
         timer.cancel()
         timer.join()
@@ -89,7 +97,7 @@ def late(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     connection.timeout = SHORT
     try:
         with fuzz.frozen_after(delay):
-            run(steps)
+            block_on(steps)
     finally:
         connection.timeout = PATIENCE
 
@@ -99,24 +107,15 @@ def signalled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     timer = threading.Timer(delay, signal.pthread_kill, (threading.get_ident(), _SIGNAL))
     timer.start()
     try:
-        run(steps)
+        block_on(steps)
     finally:
         with suppress(KeyboardInterrupt):
             timer.join()
 
 
-def question(connection: Any, number: int) -> None:
-    assert connection.execute("SELECT ?", (number,)).fetchall() == [(number,)]
-
-
-def question_afterwards(connection: Any, number: int) -> None:
-    connection.rollback()
-    question(connection, number)
-    assert not connection.in_transaction
-
-
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # Ctrl-C just behind socket()
+@pytest.mark.filterwarnings("ignore:coroutine .* never awaited")  # or before an operation starts
 def test_sync_connections_survive_interruptions(single: LocalCluster, table: str) -> None:
     fuzz = Fuzz("sync", table, single)
     start = time.monotonic()
@@ -132,7 +131,7 @@ def test_sync_connections_survive_interruptions(single: LocalCluster, table: str
             operation, job = random.choice(OPERATIONS), fuzz.job(another)
             neighbour, error = None, None
             if random.random() < 0.2:
-                neighbour = other_thread.submit(question, connection, -number)
+                neighbour = other_thread.submit(block_on, question(connection, -number))
             began = time.monotonic()
             try:
                 way(fuzz, connection, operation(connection, job), fuzz.delay(operation.__name__))
@@ -144,7 +143,7 @@ def test_sync_connections_survive_interruptions(single: LocalCluster, table: str
                 made.close()
             if neighbour is not None:
                 fuzz.note_neighbour(neighbour.exception(PATIENCE))
-            other_thread.submit(question_afterwards, connection, number).result(PATIENCE)
+            other_thread.submit(block_on, question_afterwards(connection, number)).result(PATIENCE)
             if fuzz.hits >= TRIALS:
                 break
         for connection in pair:
@@ -157,18 +156,9 @@ def test_sync_connections_survive_interruptions(single: LocalCluster, table: str
 # --- asyncio --------------------------------------------------------------------------------------
 
 
-async def run_async(steps: Steps) -> None:
-    value = None
-    with suppress(StopIteration):
-        while True:
-            value = steps.send(value)
-            if inspect.isawaitable(value):
-                value = await value
-
-
 async def task_cancelled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     """Cancel the task."""
-    task = asyncio.ensure_future(run_async(steps))
+    task = asyncio.ensure_future(steps)
     timer = asyncio.get_running_loop().call_later(delay, task.cancel)
     try:
         await task
@@ -178,14 +168,14 @@ async def task_cancelled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float
 
 async def waited_for(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     """Wait no longer than `delay`."""
-    await asyncio.wait_for(run_async(steps), delay)
+    await asyncio.wait_for(steps, delay)
 
 
 async def connection_cancelled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
     """Cancel by the connection's own method."""
     timer = asyncio.get_running_loop().call_later(delay, connection.cancel)
     try:
-        await run_async(steps)
+        await steps
     finally:
         timer.cancel()
 
@@ -195,14 +185,9 @@ async def late_async(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) ->
     connection.timeout = SHORT
     try:
         with fuzz.frozen_after(delay):
-            await run_async(steps)
+            await steps
     finally:
         connection.timeout = PATIENCE
-
-
-async def question_async(connection: Any, number: int) -> None:
-    cursor = await connection.execute("SELECT ?", (number,))
-    assert await cursor.fetchall() == [(number,)]
 
 
 async def fuzz_async(fuzz: Fuzz) -> None:
@@ -220,7 +205,7 @@ async def fuzz_async(fuzz: Fuzz) -> None:
         operation, job = random.choice(OPERATIONS), fuzz.job(another)
         neighbour, error = None, None
         if random.random() < 0.2:
-            neighbour = asyncio.ensure_future(question_async(connection, -number))
+            neighbour = asyncio.ensure_future(question(connection, -number))
         began = time.monotonic()
         try:
             await way(fuzz, connection, operation(connection, job), fuzz.delay(operation.__name__))
@@ -233,9 +218,7 @@ async def fuzz_async(fuzz: Fuzz) -> None:
         if neighbour is not None:
             await asyncio.wait({neighbour})
             fuzz.note_neighbour(neighbour.exception())
-        await connection.rollback()
-        await question_async(connection, number)
-        assert not connection.in_transaction
+        await question_afterwards(connection, number)
         if fuzz.hits >= TRIALS:
             break
     for connection in pair:
