@@ -74,6 +74,15 @@ class Transaction:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
+        try:
+            return self._end(error)
+        except BaseException:
+            if self in self._state.blocks:  # a signal has come before the rollback
+                self._leave(is_undone=False)
+            raise
+
+    def _end(self, error: BaseException | None) -> bool | None:
+        """Commit or roll back. Returns True if `error` is the `Rollback` for this block."""
         if self._state.blocks[-1] is not self:
             # The savepoints of the later blocks are inside of ours, so neither can be kept.
             self._is_outermost = True
@@ -107,21 +116,20 @@ class Transaction:
                 self.connection._run(self._undo())
                 is_undone = True
         finally:
-            if not is_undone and self._state.is_open:
-                # Else a later COMMIT would store the work. The member rolls back with the socket.
-                self._executor.interrupted(anywhere=True)
-                self.connection._io.cancel()
-                self.connection._io.close()
-            if not is_undone and self._is_outermost:
-                self._state.ended()
-            if self in self._state.blocks:
-                self._state.blocks.remove(self)
+            self._leave(is_undone=is_undone)
+
+    def _leave(self, *, is_undone: bool) -> None:
+        if not is_undone:
+            self.connection._abort_transaction(is_ended=self._is_outermost)
+        if self in self._state.blocks:
+            self._state.blocks.remove(self)
 
     # -- flows, which run while no other call does
 
     def _begin(self) -> Flow[None]:
         self._is_outermost = self._state.state is TransactionState.IDLE
         if self._is_outermost:
+            self._state.is_new = True
             mode = "deferred" if is_read_only(self._executor) else self._mode
             yield from self._executor.perform(BLOCK_BEGIN_BY_MODE[mode], ())
             self._state.blocks.append(self)

@@ -178,8 +178,6 @@ class OutcomeTracker(LeaderSession):
     def interrupted(self, *, anywhere: bool) -> bool:
         """Clean up after an exception. Returns True if the caller must close the socket."""
         self._sent = None
-        if self.transaction.is_committing and not self.session.is_connected:  # in the search
-            self.transaction.lost()
         return super().interrupted(anywhere=anywhere)
 
     # -- after the loss of work that was not being committed

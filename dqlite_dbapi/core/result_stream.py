@@ -8,8 +8,9 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 
+from dqlite_dbapi.core.rollbacks import notice_rollback
 from dqlite_dbapi.core.rows import RowBuffer
-from dqlite_dbapi.core.transaction import Transaction
+from dqlite_dbapi.core.transaction import Delivery, Transaction
 from dqlite_dbapi.errors import ConnectionLost, DataError, Error, Interrupted
 from dqlite_dbapi.protocol.effects import Flow, SideFlow
 from dqlite_dbapi.protocol.membership import end_statement
@@ -77,18 +78,21 @@ class ResultStream:
         """True while executemany has rows that are not sent yet."""
         return self._flush is not None
 
-    def read_chunk(self, result: RowBuffer) -> Flow[None]:
-        """Receive the next chunk of `result` and append its rows."""
+    def read_chunk(self, result: RowBuffer, delivery: Delivery = Delivery.FETCH) -> Flow[None]:
+        """Receive the next chunk of `result` and append its rows. `delivery`: that of an error."""
         try:
             chunk = yield from self.session.next_chunk()
         except Error as error:
-            result.more = False
+            # The cursor keeps the error, in case this call is interrupted before it can raise it.
+            result.more, result.error = False, error
             self.end()
             if error.is_disconnect:
                 self.session.drop()
                 self._transaction.lost(error)
             elif self.session.is_unfinished:  # the chunk was invalid, and others follow
                 yield from self.abandon(is_read=False)
+            yield from notice_rollback(self.session, self._transaction, error, delivery)
+            result.error = None
             raise
 
         result.extend(chunk.rows)
@@ -96,17 +100,22 @@ class ResultStream:
         if not chunk.more:
             self.end()
 
-    def read_rest(self, result: RowBuffer) -> Flow[None]:
+    def read_rest(self, result: RowBuffer, delivery: Delivery = Delivery.FETCH) -> Flow[None]:
         """Receive all chunks of `result` that are still to come."""
         while result.more:
-            yield from self.read_chunk(result)
+            yield from self.read_chunk(result, delivery)
 
-    def drain(self, *, rolls_back: bool = False, reason: Error | None = None) -> Flow[None]:
+    def drain(
+        self, *, rolls_back: bool = False, is_cleanup: bool = False, reason: Error | None = None
+    ) -> Flow[None]:
         """Free the session for the next statement.
 
         Unsent rows are sent. The rest of a half-read result is read into its buffer, where its
         cursor finds it. If the transaction `rolls_back`, a long result is discarded instead: the
         cursor gets an error, which is `reason` if there is one.
+
+        Raises `Interrupted` if the result's statement is cancelled, unless the next one
+        `is_cleanup` or `rolls_back`: to skip that would keep work which the program has given up.
         """
         if self._flush is not None:
             yield from self._flush()
@@ -120,12 +129,12 @@ class ResultStream:
         chunks = 0
         try:
             while result.more and not (rolls_back and chunks == _DROP_AFTER):
-                yield from self.read_chunk(result)
+                yield from self.read_chunk(result, Delivery.DEFERRED)
                 chunks += 1
         except Error as error:
             # The cursor raises it when it gets there; the next statement is not to blame.
             result.error = error
-            if isinstance(error, Interrupted):
+            if isinstance(error, Interrupted) and not (rolls_back or is_cleanup):
                 raise
 
         if result.more:
@@ -151,7 +160,9 @@ class ResultStream:
             # A write is undone if its rows do not arrive.
             seconds = _CANCEL_TIMEOUT if is_read else session.timeout
             try:
-                yield from session.interrupt(math.inf if keeps_session else seconds)
+                failure = yield from session.interrupt(math.inf if keeps_session else seconds)
+                if failure is not None and keeps_session:
+                    yield from self._notice_rollback(failure)
             except Error as error:
                 session.drop()
                 self._transaction.lost(error)
@@ -186,3 +197,8 @@ class ResultStream:
                 if error.is_disconnect:
                     session.drop()
                     self._transaction.lost(error)
+                yield from self._notice_rollback(error)
+
+    def _notice_rollback(self, error: Error) -> Flow[None]:
+        """Handle the error of an unwanted result, which no cursor will raise."""
+        return notice_rollback(self.session, self._transaction, error, Delivery.DEFERRED)

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from enum import Enum
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import (
@@ -16,6 +17,7 @@ from dqlite_dbapi.errors import (
     Busy,
     ConnectionLost,
     Error,
+    IntegrityError,
     Interrupted,
     OperationalError,
     ProgrammingError,
@@ -141,6 +143,27 @@ class TransactionState(Enum):
     LOST = "lost"  # the server has rolled it back, and the program has not called rollback() yet
 
 
+class Delivery(Enum):
+    """How the error of a statement reaches the program."""
+
+    EXECUTE = auto()  # the call that runs the statement raises it
+    FETCH = auto()  # it follows the first rows, and the call that fetches more raises it
+    DEFERRED = auto()  # it follows rows that the program has not fetched, and may never fetch
+
+
+@dataclass
+class Loss:
+    """Describes a transaction that was rolled back without the program asking for it."""
+
+    reason: str
+    cause: Error | None = None  #: the error of a statement; None if the connection broke
+    is_reported: bool = False  #: whether a call has raised `cause`, or an error that names it
+    #: Names of the savepoints that follow other work. Going back to one relies on that work.
+    savepoints: frozenset[str] = frozenset()
+    first_savepoint: Statement | None = None  #: as in `Transaction`
+    is_implicit: bool = False  #: likewise
+
+
 class Transaction:
     """State of the transaction on one connection, updated with each statement."""
 
@@ -148,7 +171,7 @@ class Transaction:
         *("deadline", "is_committing", "is_internal", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
-        *("aborted_by", "preamble", "repeatable", "outcome_deadline"),
+        *("first_savepoint", "preamble", "repeatable", "outcome_deadline"),
         *("may_be_terminated", "is_terminated", "is_early", "was_early", "loss"),
     )
 
@@ -162,10 +185,13 @@ class Transaction:
         self.repeatable: tuple[Statement, ...] = ()  #: the same, before the running statement
 
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
+        #: The open SAVEPOINT that began it, by itself or by an implicit BEGIN.
+        self.first_savepoint: Statement | None = None
         #: The `transaction()` blocks that the program is in, the outermost first. They may outlast
         #: the transaction, which SQLite rolls back after some errors.
         self.blocks: list[object] = []
-        self.is_new = False  #: whether the driver has begun it for the call that is running
+        #: Whether it has no earlier work to keep: the running call has begun it, or is a ROLLBACK.
+        self.is_new = False
 
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
@@ -181,8 +207,9 @@ class Transaction:
         #: session.
         self.lost_commit: Error | None = None
 
-        self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
-        self.loss = _CONNECTION_BROKE  #: why it is LOST with its connection
+        #: Why it is LOST. In the other states: an earlier transaction to whose savepoints the
+        #: program may still go back, since it has neither committed nor rolled back.
+        self.loss: Loss | None = None
         self.may_be_terminated = False  #: whether the leader has yet to be asked why it is LOST
         self.is_terminated = False  #: whether it is LOST because an operator has ended the session
 
@@ -275,6 +302,9 @@ class Transaction:
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
+            is_first = not (self.savepoints or self.may_have_written)
+            if not self.is_open or (is_first and self.is_new and self.is_implicit):
+                self.first_savepoint = statement
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
                 # One statement, so that Ctrl-C cannot split it.
                 self.state, self.opening = TransactionState.OPEN, statement
@@ -289,6 +319,8 @@ class Transaction:
                 self.ended()  # RELEASE of the outermost savepoint commits
             elif statement.target in self.savepoints:
                 del self.savepoints[_innermost(self.savepoints, statement.target) :]
+                if not self.savepoints:
+                    self.first_savepoint = None
         elif kind is Kind.ROLLBACK_TO and statement.target in self.savepoints:
             del self.savepoints[_innermost(self.savepoints, statement.target) + 1 :]
 
@@ -299,33 +331,77 @@ class Transaction:
 
     def ended(self) -> None:
         """Record that no transaction is open any more."""
-        self.state, self.opening = TransactionState.IDLE, None  # Ctrl-C must not split these
+        loss = None if self.state is TransactionState.LOST else self.loss
+        # One statement, so that Ctrl-C cannot split it.
+        self.state, self.opening, self.loss = TransactionState.IDLE, None, loss
+        self.first_savepoint = None
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_internal = False
         self.is_implicit = self.is_assumed = self.is_concurrent = self.is_early = False
         # One statement, so that Ctrl-C cannot split it.
         self.token, self.has_write_lock, self.lost_commit = None, False, None
-        self.aborted_by, self.loss = None, _CONNECTION_BROKE  # Ctrl-C must not split these
         self.may_be_terminated = self.is_terminated = False
         self.serial += 1
 
-    def lost(self, cause: Error | None = None) -> None:
+    def lost(self, cause: Error | None = None, reason: str = _CONNECTION_BROKE) -> None:
         """Record that the connection broke: the server rolls an open transaction back."""
         if self.is_internal:
             self.ended()
         if self.is_open:
-            # One statement, so that Ctrl-C cannot split it.
-            self.state, self.may_be_terminated = TransactionState.LOST, is_unanswered(cause)
+            self.may_be_terminated = is_unanswered(cause)
+            self.refuse_work(self._describe_loss(reason))
+
+    def rolled_back(self, error: Error, delivery: Delivery) -> None:
+        """Record that the member has rolled back, since a statement has failed with `error`.
+
+        As with `sqlite3`, the program may start over if it gets the error from that statement's own
+        call. In a `transaction()` block, or with a late error, it would store half of its work.
+        """
+        if isinstance(error, IntegrityError):  # it has asked for that, as by ON CONFLICT ROLLBACK
+            self.ended()
+            return
+
+        loss = self._describe_loss(f"an earlier statement failed ({error.message})", error)
+        loss.is_reported = delivery is not Delivery.DEFERRED
+        if self.blocks or delivery is not Delivery.EXECUTE:
+            self.refuse_work(loss)
+        else:
+            self.loss = loss if loss.savepoints else None
+            self.ended()
+
+    def _describe_loss(self, reason: str, cause: Error | None = None) -> Loss:
+        """Return the record for the loss of the open transaction."""
+        if self.loss is not None:  # for the program, this transaction continues an earlier one
+            return Loss(reason, cause, savepoints=self.loss.savepoints.union(self.savepoints))
+
+        first = self.first_savepoint
+        later = frozenset(self.savepoints[1:] if first else self.savepoints)
+        return Loss(
+            reason, cause, savepoints=later, first_savepoint=first, is_implicit=self.is_implicit
+        )
+
+    def refuse_work(self, loss: Loss) -> None:
+        """Refuse statements until the program rolls back; the server has no transaction."""
+        self.is_assumed = False
+        self.state, self.loss = TransactionState.LOST, loss  # Ctrl-C must not split these
+
+    def forget_loss(self) -> None:
+        """Record that the program has finished with the savepoints of an earlier transaction."""
+        if self.state is not TransactionState.LOST:
+            self.loss = None
 
     def is_aborted_by(self, statement: Statement, error: Error) -> bool:
         """True if no later COMMIT may store the transaction, now that `statement` has failed.
 
-        In a concurrent transaction, COMMIT, RELEASE and ROLLBACK TO wait for the write lock. If
-        they do not get it, the member keeps work that the program believes to be undone.
+        The member would keep work that the program believes to be undone. That happens if ROLLBACK
+        TO is cancelled. In a concurrent transaction, it also waits for the write lock, as do COMMIT
+        and RELEASE.
         """
-        ends_work = statement.kind in (Kind.COMMIT, Kind.RELEASE, Kind.ROLLBACK_TO)
-        return self.is_concurrent and ends_work and isinstance(error, (Busy, Interrupted))
+        if not (self.is_open and isinstance(error, (Busy, Interrupted))):
+            return False
+        waits = self.is_concurrent and statement.kind in (Kind.COMMIT, Kind.RELEASE)
+        return waits or statement.kind is Kind.ROLLBACK_TO
 
     def aborted(self, statement: Statement, error: Error) -> None:
         """Record that the driver has rolled back, since `statement` has failed with `error`."""
@@ -333,8 +409,7 @@ class Transaction:
             self.ended()
             self.lost_commit = error
         else:  # further statements would be stored without the earlier ones
-            # One statement, so that Ctrl-C cannot split it.
-            self.state, self.aborted_by = TransactionState.LOST, error
+            self.refuse_work(Loss("the end of a savepoint failed", error))
 
     def call_interrupted(self) -> None:
         """Record that Ctrl-C or a cancellation has ended a call.
@@ -369,7 +444,7 @@ class Transaction:
 
         hint = "run the whole transaction again, not only commit()"
         if not error.is_disconnect:
-            raise _rolled_back("the last commit", error, hint) from error
+            raise _rolled_back("the last commit failed", error, hint) from error
         if isinstance(error, ConnectionLost) and not error.is_retryable:
             raise error
         raise ConnectionLost(
@@ -379,9 +454,8 @@ class Transaction:
     def require_usable(self) -> None:
         """Raise an error if the transaction was lost and rollback() was not called yet.
 
-        The error is `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`. It is
-        `OperationalError` in a `transaction()` block whose transaction has ended, and after
-        `aborted`.
+        The error is `CommitUnknown` if a COMMIT was interrupted, `ConnectionLost` if the connection
+        broke, and otherwise `OperationalError`.
         """
         if self.blocks and self.state is TransactionState.IDLE:
             raise OperationalError(
@@ -389,7 +463,8 @@ class Transaction:
                 hint=_BLOCK_HINT,
             )
 
-        if self.state is TransactionState.LOST:
+        loss = self.loss
+        if loss is not None and self.state is TransactionState.LOST:
             if self.is_committing:
                 advice = "call rollback() to use this connection again"
                 raise commit_unknown("the commit was interrupted", advice=advice)
@@ -397,19 +472,20 @@ class Transaction:
                 raise terminated()
 
             hint = _BLOCK_HINT if self.blocks else "call rollback() and run the transaction again"
-            if cause := self.aborted_by:
-                raise _rolled_back("the end of a savepoint", cause, hint) from cause
+            if loss.cause is not None:
+                loss.is_reported = True
+                raise _rolled_back(loss.reason, loss.cause, hint) from loss.cause
             raise ConnectionLost(
-                f"{self.loss} during the transaction, and nothing of it was applied", hint=hint
+                f"{loss.reason} during the transaction, and nothing of it was applied", hint=hint
             )
 
 
-def _rolled_back(what: str, cause: Error, hint: str) -> OperationalError:
+def _rolled_back(reason: str, cause: Error, hint: str) -> OperationalError:
     """Return the error for the use of an aborted transaction.
 
-    It avoids the class and text of `cause`, since programs retry a call on "database is locked".
+    It avoids the class and text of a `Busy`, since programs retry a call on "database is locked".
     """
-    error = OperationalError(f"{what} failed, so the whole transaction was rolled back", hint=hint)
+    error = OperationalError(f"{reason}, so the whole transaction was rolled back", hint=hint)
     error.is_retryable = cause.is_retryable
     return error
 

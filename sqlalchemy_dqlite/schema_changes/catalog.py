@@ -129,7 +129,8 @@ class Catalog:
         """False after an error that has ended the transaction or the connection."""
         if self.connection is None or self.connection.invalidated:
             return False
-        return bool(getattr(self.connection.connection.driver_connection, "in_transaction", False))
+        driver: Any = self.connection.connection.driver_connection
+        return bool(driver.executor.transaction.is_open)  # `in_transaction` also counts a lost one
 
 
 def message_of(error: DBAPIError) -> str:

@@ -34,7 +34,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         elif database is not None:
             options = parse_options(options, database)
 
-        if self.conn is not None and self.conn.in_transaction:
+        if self.conn is not None and self.conn.executor.transaction.is_open:
             raise ProgrammingError("a transaction is open", hint="COMMIT or ROLLBACK it first")
 
         connection = dqlite_dbapi.connect(options, isolation_level=None)
@@ -104,7 +104,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         return f"dqlite {info['libdqlite']}, SQLite {info['sqlite']}" if info else "dqlite"
 
     def transaction_marker(self) -> str:
-        """`*` while a transaction is open."""
+        """`*` while a transaction is open, or was lost and needs a ROLLBACK."""
         return "*" if self.conn is not None and self.conn.in_transaction else ""
 
 

@@ -56,7 +56,8 @@ def shell(url: Options) -> None:
             break
 
     if executor.conn is not None:
-        if executor.conn.in_transaction and click.confirm("A transaction is open. Commit it?"):
+        is_open = executor.conn.executor.transaction.is_open
+        if is_open and click.confirm("A transaction is open. Commit it?"):
             with showing_commits(executor.conn):
                 executor.conn.commit()
         executor.conn.close()

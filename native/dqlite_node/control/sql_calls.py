@@ -76,7 +76,7 @@ class SqlCalls:
             self._require_running()
             if self._database is not None and self._database != name:
                 current = self._connections.get(self._database)
-                if current is not None and current.in_transaction:
+                if current is not None and current.executor.transaction.is_open:
                     raise NodeError(f"commit first: a transaction is open in {self._database!r}")
 
             dqlite_dbapi.parse_options(self.address, name)  # only to check the name
