@@ -300,6 +300,10 @@ class MemberHistory:
         with self._reading():
             return [self._period(limit)]
 
+    def first_at(self) -> int:
+        """Return the first restorable timestamp, without scanning the log."""
+        return self._first_state(self._files.names())
+
     def _period(self, limit: int) -> Period:
         timeline, last_at, notable = self._scan()
         names = self._files.names()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -89,11 +90,13 @@ class Restored(NamedTuple):
 
 
 @contextmanager
-def open_histories(source: Options | str, key_file: str | None = None) -> Iterator[list[History]]:
+def open_histories(
+    source: Options | str, key_file: str | None = None, *, longest_first: bool = False
+) -> Iterator[list[History]]:
     """Open the histories from which `source` can be restored, the best first.
 
     `source`: a cluster, or the location of an archive or of a member's directory. `key_file`: of an
-    encrypted archive.
+    encrypted archive. `longest_first`: order a cluster's members by how far back they reach.
     """
     if isinstance(source, str):
         folder = find_folder(Path(source))
@@ -115,15 +118,28 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
 
         profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
         profiles[leader] = profile = client.profile(leader)
-        yield [
-            MemberHistory(
+        histories = {
+            address: MemberHistory(
                 RemoteFiles(client, address, min_entry),
                 partial(_ids_at, client, leader),
                 [difference_warning(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
             )
             for address in best_first(profiles, leader)
-        ]
+        }
+
+        addresses = list(histories)
+        if longest_first:
+            addresses.sort(key=lambda each: _first_at(histories[each], profiles[each]))
+        yield [histories[each] for each in addresses]
+
+
+def _first_at(history: MemberHistory, profile: Profile) -> float:
+    """Return where a member's history begins, or infinity if the member does not tell."""
+    if profile.members:  # else it has just failed to answer
+        with suppress(Error, FileNotFoundError):
+            return history.first_at()
+    return math.inf
 
 
 class _RestoreClient(PeerClient):
@@ -189,7 +205,7 @@ def periods(source: Options | str, key_file: str | None = None, limit: int = 20)
             raise history.damage[0]
         return result
 
-    with open_histories(source, key_file) as histories:
+    with open_histories(source, key_file, longest_first=True) as histories:
         try:
             return _try_each(histories, intact_periods)
         except Error:

@@ -15,7 +15,7 @@ from dqlite_dbapi.backup import dump as dump_module
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
 from dqlite_node.archive.history_reader import MemberHistory
-from dqlite_node.archive.restore import restore_file
+from dqlite_node.archive.restore import open_histories, periods, restore_file
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.reader import RemoteFiles
 from dqlite_node.data.log.segments import open_segments
@@ -108,3 +108,17 @@ def test_member_with_a_damaged_checkpoint_record_resyncs(cluster, is_running):
     with Client(cluster.addresses) as client:
         client.transfer(identity)
     assert execute(cluster, "SELECT count(*) FROM t") == [(30,)]
+
+
+def test_history_of_a_cluster_is_the_longest_that_a_member_has(cluster):
+    options = Options(addresses=tuple(cluster.addresses))
+    (before,) = periods(options)
+    for member in followers(cluster):  # like new members, they lack the beginning
+        history = member.data_dir / "history"
+        wait_until(lambda history=history: any(history.glob("*.log")), 60)
+        for path in [*history.glob("*.before"), *history.glob("*.log")]:
+            path.unlink()
+
+    with open_histories(options) as histories:
+        assert sum(each.first_at() > before.first for each in histories) == 2
+    assert periods(options)[0].first == before.first
