@@ -22,7 +22,9 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
-from tests.node.archive.test_archive import begin, insert, last_number
+from tests.node.archive.made_up import restored
+from tests.node.archive.test_archive import begin, insert
+from tests.node.archive.test_damage import write
 
 pytestmark = pytest.mark.slow
 
@@ -110,21 +112,24 @@ def test_writer_finds_the_end_of_the_archive_despite_stale_listings(
 
 
 def test_objects_deleted_by_a_lifecycle_rule_are_stored_again(
-    monkeypatch, make_node, folder, tmp_path, caplog
+    monkeypatch, log, make_writer, folder, caplog
 ):
     """It deletes the oldest contents, one after the other."""
-    writer = _writer(make_node, folder, monkeypatch)
-    writer._write()
+    monkeypatch.setattr(writer_module, "AUDIT_INTERVAL", -1)
+    writer, archive = make_writer(), Archive(str(folder))
+    write(log, writer, 3)
     (folder / "generation" / "000001").unlink()
-    assert last_number(folder, tmp_path / "then") == 10
+    assert restored(archive, log.stamp) == log.files
     writer._write()
     assert (folder / "generation" / "000001").exists()
+
     min(folder.glob("000001/log/*")).unlink()
-    assert last_number(folder, tmp_path / "then") == 0
+    with pytest.raises(ArchiveError, match="is missing"):
+        restored(archive, log.stamp)
     for _ in range(2):
         writer._write()
     assert "lifecycle rule" in caplog.text
-    assert last_number(folder, tmp_path / "then") == 10
+    assert restored(archive, log.stamp) == log.files
 
 
 def test_base_backup_with_a_missing_chunk_is_not_restorable(tmp_path):
