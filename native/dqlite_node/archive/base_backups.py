@@ -18,9 +18,10 @@ from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.branches import Branch, branches
-from dqlite_node.archive.generation import EMPTY, Generation
+from dqlite_node.archive.bucket import LIFECYCLE_HINT, StoreTimeout
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.longest_stop import longest_stop
-from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position, index_of
+from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position, index_of, last_of
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
@@ -158,6 +159,11 @@ class BaseBackups:
     def _may_write(self) -> bool:
         return self._is_finishing or libdqlite.leads()  # a member hands over before it stops
 
+    def _may_wait(self) -> bool:
+        """Whether a slow listing holds up neither a stop nor a generation's first backup."""
+        position = self._position()
+        return not self._is_finishing and (position is None or self.has_base(position))
+
     def _may_be_wrong(self) -> bool:
         return self._is_untrusted() or self._is_disputed()
 
@@ -179,7 +185,7 @@ class BaseBackups:
 
     def _maintain(self, position: Position) -> None:
         if self._archive is None:
-            self._archive = self._watch.open(self._settings)
+            self._archive = self._watch.open(self._settings, self._may_wait)
         archive = self._archive.branch(position.branch)
         if self._known[0] != position.key:
             self._known = (position.key, Generation(archive, position.generation).newest_base)
@@ -193,9 +199,18 @@ class BaseBackups:
         else:
             is_expiry_due = time.monotonic() > self._next_clean
         if is_expiry_due:
-            self._next_clean = time.monotonic() + EXPIRY_INTERVAL
-            remove_older(archive, self._kept_since(archive, position.generation) / 1e6)
-            self._has_cleaned = True
+            self._expire(archive, position.generation)
+
+    def _expire(self, archive: Objects, generation: int) -> None:
+        self._next_clean = time.monotonic() + EXPIRY_INTERVAL
+        try:
+            remove_older(archive, self._kept_since(archive, generation) / 1e6)
+        except StoreTimeout as error:  # a refusal gets no warning: a store may forbid deleting
+            _log.warning(
+                "member %s could not expire old data, because a request timed out: %s; %s",
+                self._settings.address, error.message, LIFECYCLE_HINT,
+            )  # fmt: skip
+        self._has_cleaned = True
 
     def _kept_since(self, archive: Objects, generation: int) -> int:
         """Return the oldest timestamp to retain. Clock jumps do not affect it.
@@ -342,13 +357,13 @@ def _remove_from_main_line(archive: Objects, generations: list[Generation], unti
             continue
 
         base = _last_base(kept, until)
-        if (base or _has_whole_log(kept)) and not kept.is_superseded:
+        if (base or kept.has_whole_log) and not kept.is_superseded:
             # Of a generation that an earlier release has removed, the merged segments are left.
             numbers = {*archive.generation_folders(), *(each.number for each in generations)}
             for number in sorted(each for each in numbers if each < kept.number):
                 _remove_generation(Generation(archive, number))
             _remove_terms(kept)
-            if base:
+            if base and not _has_expired(kept, base):
                 _remove_before(archive, kept.number, base)
             return
 
@@ -370,16 +385,36 @@ def _last_base(generation: Generation, until: float) -> BaseBackup | None:
     return next(filter(generation.is_usable, reversed(older)), None)
 
 
-def _has_whole_log(generation: Generation) -> bool:
-    """Whether a generation needs no base."""
-    start = generation.start
-    return start is not None and start.first == 1 and generation.is_usable(EMPTY)
+def _has_expired(generation: Generation, base: BaseBackup) -> bool:
+    """Whether an earlier expiry has removed what precedes a base in a merged log.
+
+    This spares the listings that pass delete markers. If that expiry was cut off among the large
+    segments, the rest of them expires with the next base.
+    """
+    merged = generation.contents.merged_names(generation.number, limit=1)
+    if not merged or last_of(merged[0]) <= base.index:
+        return False
+
+    has_older_base = generation.names("base")[0] < f"{generation.number:06}/base/{base.index:016}"
+    if has_older_base:
+        return False
+    begins_at_base = generation.start is not None and generation.start.first > base.index
+    return begins_at_base or not generation.has_first_segment()
 
 
 def _remove_terms(generation: Generation) -> None:
-    # A former owner that returns needs its record to get a branch.
-    older = generation.names("term")[:-KEPT_TERMS]
-    generation.contents.store.remove([each for each in older if each not in generation.owners])
+    """Remove old records, except each former owner's last: it needs that to get a branch."""
+    names = generation.names("term")
+    older = names[:-KEPT_TERMS]
+    kept: list[str] = []
+    count = KEPT_TERMS  # only a few are read at first, since the store may forbid deleting
+    while older:
+        batch = [*kept, *older[:count]]
+        owners = generation.owners_among([*batch, names[-1]])
+        generation.contents.store.remove([each for each in batch if each not in owners])
+        kept = [each for each in batch if each in owners]
+        older = older[count:]
+        count *= 2
 
 
 def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> None:
@@ -407,14 +442,15 @@ def _remove_before(archive: Objects, generation: int, base: BaseBackup) -> None:
     for kind in ("base", "data"):
         _remove(archive, f"{generation:06}/{kind}/", f"{generation:06}/{kind}/{base.index:016}")
 
+    prefix = f"{generation:06}/checksums/"
+    _remove(archive, prefix, f"{prefix}{base.transaction:016}")
+
+    # Merged segments go last: while one is left, the next expiry comes here again.
     for kept in archive.segment_names(generation, base.index + 1, 1):
         # The names of merged ones begin with their last entry, so the same bound fits them.
         for kind in ("landmarks", "log", "merged-landmarks", "merged"):
             prefix = f"{generation:06}/{kind}/"
             _remove(archive, prefix, f"{prefix}{index_of(kept):016}")
-
-    prefix = f"{generation:06}/checksums/"
-    _remove(archive, prefix, f"{prefix}{base.transaction:016}")
 
     # The last clock jumps stay, since later ones may undo them.
     prefix = f"{generation:06}/clock/"
@@ -427,4 +463,6 @@ def _remove(archive: Objects, prefix: str, before: str = "~") -> None:
     after = ""  # each name is tried once, since a store may go on listing what it has deleted
     while names := [each for each in archive.names(prefix, after, _LIST_BATCH) if each < before]:
         archive.store.remove(names)
+        if len(names) < _LIST_BATCH:
+            break
         after = names[-1]

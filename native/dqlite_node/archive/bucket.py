@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import cached_property
 from itertools import islice
 from typing import Any
 
 from dqlite_dbapi.options import PEER_TIMEOUT
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.archive.hidden_files import is_hidden
 from dqlite_node.errors import ArchiveError
 
@@ -26,10 +30,18 @@ CONNECT_TIMEOUT = 5
 LARGE_UPLOAD = 1 << 18  #: bytes above which an upload gets more time
 MIN_RATE = 1 << 17  #: bytes per second for such an upload
 MAX_DOWNLOAD_TIME = "1d"  #: for an answer that does not stall
+MAX_LIST_MINUTES = 15  #: for one page of a listing that may have to pass delete markers
+LIFECYCLE_HINT = (
+    "a bucket with versioning needs a lifecycle rule that removes old versions and delete markers"
+)
 RETRIES = 2
 CONFLICT_PAUSES = (0.0, 0.1, 0.4, 1.6)  #: seconds before each attempt to store an object
 MAX_SHOWN = 300  #: characters of an error
 _LIST_BATCH = 1000
+_POLL = 0.1  #: seconds
+#: The prefixes under which merging deletes. With versioning, each deletion leaves a marker.
+_HAS_MARKERS = re.compile(r"\d{6}/((log|checksums|landmarks|clock)/)?")
+_TIMED_OUT = re.compile("TimedOut|timed out|504 Gateway Timeout")
 _DELETE_BATCH = 1000  #: the most names that S3 takes in one request
 _METADATA = "169.254.169.254"  #: where a cloud's machine asks for the keys of its role
 _ANSWER = re.compile(r"<Code>(\w+)</Code>.*?<Message>(.*?)</Message>")
@@ -54,6 +66,12 @@ _CLIENT_OPTIONS = (
     "proxy_ca_certificate", "proxy_excludes", "proxy_url", "randomize_addresses", "user_agent",
 )  # fmt: skip
 
+_log = get_logger("dqlite_node")
+
+
+class StoreTimeout(ArchiveError):
+    """The store has not answered a request in time."""
+
 
 def _client_options(location: str) -> dict[str, str]:
     """Return the client's options in the environment, which it ignores once it is given any."""
@@ -67,9 +85,16 @@ def _client_options(location: str) -> dict[str, str]:
 class Bucket:
     """Implements `Store`."""
 
-    def __init__(self, location: str, timeout: float | None = None) -> None:
-        """`location`: such as `s3://bucket/folder`. `timeout`: in place of `TIMEOUT`."""
+    def __init__(
+        self,
+        location: str,
+        timeout: float | None = None,
+        may_wait: Callable[[], bool] | None = None,
+    ) -> None:
+        """See `open_store`; `timeout` is in place of `TIMEOUT`."""
         self._timeout = timeout or TIMEOUT
+        self._may_wait = may_wait
+        self._has_reported_wait = False
         self._location = location
         self._is_checked = False
         self._config: dict[str, str] = {}
@@ -169,9 +194,7 @@ class Bucket:
         last = ""
         is_ordered = True
         with self._translating_errors():
-            folder = prefix.rstrip("/")
-            offset = after or None
-            for batch in self._store.list(folder, offset=offset, chunk_size=_LIST_BATCH):
+            for batch in self._pages(prefix, after):
                 for name, size in ((each["path"], each["size"]) for each in batch):
                     is_ordered = is_ordered and last <= name
                     last = name
@@ -182,6 +205,38 @@ class Bucket:
                 if is_ordered and limit is not None and len(sizes) >= limit:
                     break
         return dict(sorted(sizes.items())[:limit])
+
+    def _pages(self, prefix: str, after: str) -> Iterator[Any]:
+        """Yield the pages of a listing."""
+        folder = prefix.rstrip("/")
+        options = {"offset": after or None, "chunk_size": _LIST_BATCH}
+        if self._may_wait is None or not _HAS_MARKERS.fullmatch(prefix):
+            yield from self._store.list(folder, **options)
+            return
+
+        pages = iter(self._slow_lister.list(folder, **options))
+        while page := self._await_page(_next_in_thread(pages), prefix, self._may_wait):
+            yield page
+
+    @cached_property
+    def _slow_lister(self) -> Any:
+        return self._open(timeout=f"{MAX_LIST_MINUTES}m")
+
+    def _await_page(self, page: Future[Any], prefix: str, may_wait: Callable[[], bool]) -> Any:
+        began = time.monotonic()
+        while not wait([page], _POLL).done:
+            waited = time.monotonic() - began
+            if waited > self._timeout and not may_wait():
+                problem = f"the store has not listed {prefix} within {waited:.0f} s"
+                raise StoreTimeout(f"the archive {self._location}: {problem}")
+
+            if waited > self._timeout / 2 and may_wait() and not self._has_reported_wait:
+                self._has_reported_wait = True
+                _log.warning(
+                    "waiting up to %d minutes for the listing of %s in the archive %s; %s",
+                    MAX_LIST_MINUTES, prefix, self._location, LIFECYCLE_HINT,
+                )  # fmt: skip
+        return page.result()
 
     def folders(self) -> list[str]:
         """See `Store`."""
@@ -223,7 +278,25 @@ class Bucket:
             answer = _ANSWER.search(text)
             reason = f"{answer[2]} ({answer[1]})" if answer else text[:MAX_SHOWN]
             message = f"the archive {self._location}: {reason}"
-            raise ArchiveError(message, hint=_hint(text)) from error
+            kind = StoreTimeout if _TIMED_OUT.search(str(error)) else ArchiveError
+            raise kind(message, hint=_hint(text)) from error
+
+
+def _next_in_thread(pages: Iterator[Any]) -> Future[Any]:
+    """Fetch the next page, or None after the last one.
+
+    Not even Ctrl-C interrupts the store's client, and a pool's thread would delay the exit.
+    """
+    page: Future[Any] = Future()
+
+    def fetch() -> None:
+        try:
+            page.set_result(next(pages, None))
+        except BaseException as error:  # a panic of the client is no Exception
+            page.set_exception(error)
+
+    threading.Thread(target=fetch, name="dqlite_node listing", daemon=True).start()
+    return page
 
 
 def _hint(error: str) -> str | None:

@@ -13,8 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from dqlite_node.archive.bucket import StoreTimeout
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import decode_segment
+from dqlite_node.archive.objects import Objects, decode_segment
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader
@@ -67,7 +68,7 @@ def _search(generation: Generation | None, has: _Has) -> _Shared:
     Its fields are 0 if that is unknown.
     """
     while generation is not None:
-        names = generation.segment_names()
+        names = _all_segments(generation)
         count = bisect_left(names, True, key=partial(_lacks_segment, generation, has))
 
         start = generation.start
@@ -81,6 +82,14 @@ def _search(generation: Generation | None, has: _Has) -> _Shared:
             return _Shared(entry, at, _last_before_next(generation, entry, at))
         generation = generation.previous
     return _Shared()
+
+
+def _all_segments(generation: Generation) -> list[str]:
+    try:
+        return generation.segment_names()
+    except StoreTimeout:  # the writer has a short limit, but cannot archive without this answer
+        archive = Objects(generation.contents.location, generation.contents.key_file)
+        return archive.segment_names(generation.number, 0, damaged=generation.damage)
 
 
 def _last_before_next(generation: Generation, entry: int, at: int) -> int:

@@ -189,7 +189,10 @@ class Generation:
     @cached_property
     def owners(self) -> dict[str, Term]:
         """The last record of each cluster that has written it, by name. A move makes a new one."""
-        names = self.names("term")
+        return self.owners_among(self.names("term"))
+
+    def owners_among(self, names: list[str]) -> dict[str, Term]:
+        """Like `owners`, but read only the records with these names."""
         last = {}
         for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
             if content:
@@ -253,7 +256,7 @@ class Generation:
                 return self.end <= before.end
 
         # Leaders of earlier releases record no terms: only the other's later transactions show it.
-        return self.usable_bases in ([], [EMPTY]) and before.end > max(self.start.at, self.end)
+        return before.end > max(self.start.at, self.end) and self.usable_bases in ([], [EMPTY])
 
     # --- its log ----------------------------------------------------------------------------------
 
@@ -359,15 +362,29 @@ class Generation:
             yield segment
 
     @cached_property
+    def unmerged_checksums(self) -> int:
+        """The entry from which a listing finds the newest checksums, and passes no merged range.
+
+        It is 0 if merging has not reached the newest base, or if no later checksums are intact.
+        """
+        base = (self.newest_base or EMPTY).transaction
+        first = self.contents.after_merged(self.number, base)
+        if first > base and any(self._newest_first(self.names("checksums", first))):
+            return first
+        return 0
+
+    @cached_property
     def _last_stored(self) -> int:
         """The last archived entry according to the newest checksums, or 0 without any."""
-        names = self.names("checksums", (self.newest_base or EMPTY).transaction)
+        first = self.unmerged_checksums or (self.newest_base or EMPTY).transaction
+        names = self.names("checksums", first)
         return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
 
     @cached_property
     def tail(self) -> Tail:
         """Where its log ends."""
         index = self.near_end or (self.newest_base or EMPTY).index + 1
+        index = self.contents.after_merged(self.number, index)
         names = self.contents.segment_names(self.number, index)
         last = next(self._intact_segments(reversed(names)), None)
         if names and last is None:
@@ -490,11 +507,38 @@ class Generation:
         if self.start is None:
             return []
 
-        oldest = self.contents.segment_names(self.number, 0, 1) if self.start.first == 1 else []
-        if self.start.first == 1 and [*map(index_of, oldest)] in ([], [1]):
+        if self.has_whole_log:
             return [EMPTY, *self.bases]
         usable = (at for at, each in enumerate(self.bases) if self.is_usable(each))
         return self.bases[next(usable, len(self.bases)) :]
+
+    def newest_usable_first(self) -> Iterator[BaseBackup]:
+        """Yield `usable_bases` in reverse; look for the log's beginning only after the first."""
+        if self.start and self.bases and self.is_usable(self.bases[-1]):
+            yield self.bases[-1]
+            yield from (each for each in reversed(self.usable_bases) if each != self.bases[-1])
+        else:
+            yield from reversed(self.usable_bases)
+
+    @cached_property
+    def has_whole_log(self) -> bool:
+        """Whether its log begins with the cluster's first entry, so that it needs no base."""
+        if self.start is None or self.start.first != 1:
+            return False
+        if self.has_first_segment():
+            return True
+
+        # A listing of `log/` from its beginning would pass all delete markers.
+        names = self.contents.merged_names(self.number, limit=1)
+        if not names:
+            index = (self.newest_base or EMPTY).index + 1
+            names = self.contents.segment_names(self.number, index, 1)
+        return not names or index_of(names[0]) == 1
+
+    def has_first_segment(self) -> bool:
+        """Whether its first segment exists, and so has neither been merged nor expired."""
+        first = self.start.first if self.start else 1
+        return self.contents.store.read(segment_name(self.number, first)) is not None
 
     def is_usable(self, base: BaseBackup) -> bool:
         """Whether a base's first chunks exist, and the segment that follows it."""

@@ -200,6 +200,7 @@ class Objects:
         key_file: str | PathLike[str] | None = None,
         timeout: float | None = None,
         wrap: Callable[[Store], Store] = lambda store: store,
+        may_wait: Callable[[], bool] | None = lambda: True,
     ) -> None:
         """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`.
 
@@ -210,7 +211,8 @@ class Objects:
         self._timeout = timeout
         self.codec = Codec(key_file)
         self._wrap = wrap
-        self._unwrapped = open_store(location, timeout)
+        self._may_wait = may_wait
+        self._unwrapped = open_store(location, timeout, may_wait)
         self.store = wrap(self._unwrapped)
         self._branches: dict[str, Objects] = {}
 
@@ -222,7 +224,9 @@ class Objects:
         """Open one of its branches."""
         if name != MAIN and name not in self._branches:
             location = self.location_of(name)
-            self._branches[name] = Objects(location, self.key_file, self._timeout, self._wrap)
+            self._branches[name] = Objects(
+                location, self.key_file, self._timeout, self._wrap, self._may_wait
+            )
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
@@ -280,7 +284,7 @@ class Objects:
         `generation/N` is the oldest object, and so the first that a lifecycle rule deletes.
         """
         numbers = set(map(index_of, self.names("generation/")))
-        kinds = ("log", "base", "checksums")
+        kinds = ("base", "log", "checksums")  # the fastest listing first
         for each in set(self.generation_folders()) - numbers:
             if any(self.names(f"{each:06}/{kind}/", "", 1) for kind in kinds):
                 numbers.add(each)
@@ -299,7 +303,7 @@ class Objects:
         `limit`: the maximum number of names.
         """
         # In this order: a segment that is gone by now has been merged before.
-        unmerged = self._unmerged_names(generation, index, limit)
+        unmerged = self._unmerged_names(generation, index, limit, damaged)
         earliest = index_of(unmerged[0]) if unmerged and index_of(unmerged[0]) <= index else 0
         merged = [each for each in self.merged_names(generation, earliest) if each not in damaged]
 
@@ -313,13 +317,24 @@ class Objects:
                 names.append(name)
         return from_entry(names, index)[:limit]
 
-    def _unmerged_names(self, generation: int, index: int, limit: int | None) -> list[str]:
+    def _unmerged_names(
+        self, generation: int, index: int, limit: int | None, damaged: Container[str]
+    ) -> list[str]:
+        """List only after the merged segments around `index`, whose parts left delete markers."""
         prefix = f"{generation:06}/log/"
         back = SEARCH_WINDOW
         while True:
+            start = max(index - back, 0)
+            merged_until = 0
+            for name in self.merged_names(generation, start):
+                if name not in damaged and index_of(name) <= max(index, merged_until + 1):
+                    merged_until = last_of(name)
+            if limit == 1 and merged_until >= max(index, 1):
+                return []
+
             count = None if limit is None else back + limit
-            names = self.names(prefix, segment_name(generation, max(index - back, 0)), count)
-            if back >= index or (names and index_of(names[0]) <= index):
+            names = self.names(prefix, segment_name(generation, merged_until or start), count)
+            if merged_until or not start or (names and index_of(names[0]) <= index):
                 return from_entry(names, index)[:limit]
             back *= SEARCH_GROWTH
 
@@ -327,6 +342,11 @@ class Objects:
         """Return the names of the merged segments that have entry `index` or a later one."""
         prefix = f"{generation:06}/merged/"
         return self.names(prefix, f"{prefix}{index:016}", limit)
+
+    def after_merged(self, generation: int, index: int) -> int:
+        """Return the entry that follows the last merged segment, or `index` if that is later."""
+        names = self.merged_names(generation, index)
+        return last_of(names[-1]) + 1 if names else index
 
     def merged_into(self, generation: int, index: int) -> str:
         """Return the name of a merged segment that has entry `index`, or "" if there is none."""

@@ -261,11 +261,14 @@ class _Target:
 
     def _warn_after_the_end(self, builder: Builder) -> None:
         """Warn if an explicit target time is later than all that the cluster has archived."""
+        if self._until >= NEWEST:
+            return
+
         generation = self._generation
         following = next(iter(self._later), None)
         end = max(generation.end, generation.first_at or 0, builder.reached.at)
         previous = _recorded_end(generation, following) if following else Previous()
-        if max(end, previous.gap) < self._until < NEWEST and not previous.is_same_log:
+        if max(end, previous.gap) < self._until and not previous.is_same_log:
             _log.warning(
                 "%s ends at %s, before the requested time %s; if the cluster committed anything in"
                 " between, the result lacks it",
@@ -277,7 +280,7 @@ class _Target:
     def _replay(self, generation: Generation, builder: Builder) -> bool:
         """Whether one of a generation's bases leads to the target."""
         mismatches = 0
-        for base in (each for each in reversed(generation.usable_bases) if each.at <= self._until):
+        for base in (each for each in generation.newest_usable_first() if each.at <= self._until):
             replay = Replay(generation, base, builder)
             try:
                 replay.run(self._until)

@@ -55,13 +55,24 @@ class Replay:
         Raises FileDamaged if a needed object is damaged or missing, and `Mismatch` if the result
         differs from the members' checksums.
         """
+        # The newest state needs only the last checksums, and a merged range may be slow to list.
+        is_newest = until >= NEWEST and not self.is_strict
+        if is_newest and (first := self._generation.unmerged_checksums):
+            with suppress(Mismatch):  # then the earlier ones show how far a restore can get
+                self._run(until, first)
+                return
+        self._run(until, self._base.transaction)
+
+    def _run(self, until: int, checksums_from: int) -> None:
+        self._compared = Reached(0, 0)
+        self._mismatch = None
         builder = self._builder
         builder.restart(has_checksums=builder.verifies)
         self._load()
         self.is_loaded = True
         self._seen = self._base.transaction_at
 
-        with closing(self._transactions()) as transactions:
+        with closing(self._transactions(checksums_from)) as transactions:
             try:
                 has_more = not builder.apply(transactions, until)
             except FileDamaged:
@@ -106,11 +117,11 @@ class Replay:
             sink.write(content)
         builder.begin(base.databases, Reached(base.transaction, base.transaction_at))
 
-    def _transactions(self) -> Generator[Transaction]:
+    def _transactions(self, checksums_from: int) -> Generator[Transaction]:
         """Yield the transactions after the base backup, comparing checksums along the way."""
         generation = self._generation
         base = self._base
-        names = generation.names("checksums", base.transaction) if self._builder.verifies else []
+        names = generation.names("checksums", checksums_from) if self._builder.verifies else []
         stored = zip(names, prefetch(generation.get_or_empty, names), strict=True)
         name, content = next(stored, ("", b""))
 

@@ -6,7 +6,7 @@ import errno
 import heapq
 import os
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -190,15 +190,20 @@ def check_location(location: str) -> None:
         raise ArchiveError(f"the archive {location} needs the package obstore", hint=hint)
 
 
-def open_store(location: str, timeout: float | None = None) -> Store:
+def open_store(
+    location: str, timeout: float | None = None, may_wait: Callable[[], bool] | None = None
+) -> Store:
     """Open a folder, or a bucket such as `s3://bucket/folder`.
 
-    `timeout`: seconds for which a bucket's server may be silent. Raises ArchiveError if the store
-    cannot be opened, or if the package `obstore` is missing, which buckets need.
+    `timeout`: seconds for which a bucket's server may be silent. A listing that may have to pass
+    delete markers gets minutes instead, as long as `may_wait` returns True.
+
+    Raises ArchiveError if the store cannot be opened, or if the package `obstore` is missing, which
+    buckets need.
     """
     check_location(location)
     if "://" not in location:
         return FolderStore(Path(location))
     from dqlite_node.archive.bucket import Bucket
 
-    return Bucket(location, timeout)
+    return Bucket(location, timeout, may_wait)

@@ -27,8 +27,8 @@ class StoreWatch:
         self._answered_at = 0.0  # monotonic
         self._sent_by = 0.0  # when the slowest link has sent the running upload (monotonic)
 
-    def open(self, settings: Settings) -> Objects:
-        """Open a member's archive, so that its answers are noted.
+    def open(self, settings: Settings, may_wait: Callable[[], bool] | None = None) -> Objects:
+        """Open a member's archive, so that its answers are noted. `may_wait`: see `open_store`.
 
         Raises ArchiveError if the store cannot be opened, or the key cannot be used.
         """
@@ -37,6 +37,7 @@ class StoreWatch:
             settings.archive_key,
             settings.peer_timeout,
             lambda store: _WatchedStore(store, self),
+            may_wait,
         )
 
     def note(self, answer: T) -> T:

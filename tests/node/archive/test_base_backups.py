@@ -10,7 +10,7 @@ import pytest
 from dqlite_node.archive import base_backups
 from dqlite_node.archive.base_backups import Abandoned, BaseBackups, remove_older
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import BaseBackup, Position, Start
+from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Previous, Start, Term
 from dqlite_node.archive.reader import Archive
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
@@ -91,3 +91,30 @@ def test_retention_terminates_if_the_store_ignores_deletes(monkeypatch, tmp_path
     monkeypatch.setattr(archive.store, "remove", remove)
     remove_older(archive, 10 / 1e6)
     assert removed == names[:8]
+
+
+def archive_with_terms(folder, founders):
+    archive, start = Archive(str(folder)), Start(1, 1, 0, 0)
+    archive.begin(1, start)
+    for number, founder in enumerate(founders):
+        archive.put_term(1, Term(number, Cluster((founder,), founder), start, Previous()))
+    return archive
+
+
+def test_retention_reads_few_terms_if_it_may_not_delete(folder, requests, monkeypatch):
+    def refuse(_names):
+        raise ArchiveError("Access Denied")
+
+    archive = archive_with_terms(folder, [1] * 40)
+    monkeypatch.setattr(archive.store, "remove", refuse)
+    with pytest.raises(ArchiveError, match="Access Denied"):
+        remove_older(archive, 1)
+    assert len([name for kind, name in requests if kind == "read" and "/term/" in name]) <= 10
+
+
+def test_retention_keeps_the_last_term_of_each_of_many_owners(folder):
+    archive = archive_with_terms(folder, [*range(1, 11), *[11] * 20, *[12] * 20])
+    owners = Generation(archive, 1).owners
+    remove_older(archive, 1)
+    assert Generation(archive, 1).owners == owners
+    assert len(archive.names("000001/term/")) == 11 + base_backups.KEPT_TERMS

@@ -18,10 +18,13 @@ from obstore.exceptions import GenericError
 
 from dqlite_node import LocalCluster
 from dqlite_node.archive import bucket as bucket_module
-from dqlite_node.archive.bucket import Bucket
+from dqlite_node.archive.base_backups import BaseBackups
+from dqlite_node.archive.bucket import Bucket, StoreTimeout
+from dqlite_node.archive.objects import Position, Start
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
+from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.test_archive import (
@@ -406,3 +409,47 @@ def test_proxy_from_the_environment_is_used(server, monkeypatch, scheme, start, 
         assert Bucket(f"{scheme}://backups/books").read("a/1") is None
     ((url, agent),) = server.requests
     assert (url.startswith(endpoint), agent) == (True, "books")
+
+
+@pytest.fixture
+def stalled(monkeypatch):
+    """The settings of a member whose store accepts connections, and never answers."""
+    monkeypatch.setattr(bucket_module, "RETRIES", 0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        _use_server(monkeypatch, silent.getsockname()[1])
+        yield SimpleNamespace(
+            archive="s3://backups/books", archive_key=None, peer_timeout=0.05, address="db1:9001"
+        )
+
+
+def test_reader_waits_for_a_slow_listing_and_says_so(server, monkeypatch, caplog, eventually):
+    def answer_late(handler, answer=_Scripted.do_GET):
+        eventually(lambda: "waiting up to 15 minutes for the listing" in caplog.text)
+        answer(handler)
+
+    monkeypatch.setattr(_Scripted, "do_GET", answer_late)
+    server.keys = ["books/000001/log/1"]
+    store = Archive("s3://backups/books", timeout=0.01).store
+    assert store.names("000001/log/") == ["000001/log/1"]
+
+
+def test_writer_does_not_wait_for_a_slow_listing(stalled):
+    with pytest.raises(StoreTimeout):
+        StoreWatch().open(stalled).names("000001/log/")
+
+
+@pytest.mark.parametrize("reason", ["stop", "new generation"])
+def test_slow_expiry_gives_way_and_warns(stalled, monkeypatch, caplog, eventually, reason):
+    position = Position(1, Start(1, 1, 0, 0), 5)
+    backups = BaseBackups(stalled, None, lambda: position)
+    backups._known, backups._next_clean = (position.key, None), 0
+    monkeypatch.setattr(backups, "_is_due", lambda _: False)
+    monkeypatch.setattr(backups, "_kept_since", lambda archive, _: archive.names("000001/log/"))
+    threading.Thread(target=backups._maintain, args=[position], daemon=True).start()
+    eventually(lambda: "waiting up to" in caplog.text)
+
+    if reason == "stop":
+        backups._is_finishing = True
+    else:
+        position = Position(2, Start(5, 2, 4, 1), 5)
+    eventually(lambda: "could not expire old data" in caplog.text)

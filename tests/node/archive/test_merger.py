@@ -16,9 +16,11 @@ from dqlite_node.archive.base_backups import remove_older
 from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import JUMPS, WRITER, Generation
 from dqlite_node.archive.merger import GenerationMerger, Merger
-from dqlite_node.archive.objects import Position, Start, index_of, last_of, segment_name
+from dqlite_node.archive.objects import Checksums, Position, Start, index_of, last_of, segment_name
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore_points import Stamp
+from dqlite_node.archive.replay import Mismatch
+from dqlite_node.archive.restore_points import NEWEST, Stamp
+from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Tick, jumps_in
 from dqlite_node.data.log.packed_segment import PackedSegment
@@ -548,6 +550,71 @@ def test_retention_removes_merged_objects_left_by_an_earlier_release(archive, lo
     archive.store.remove(["generation/000001"])
     remove_older(archive, log.stamp / 1e6)
     assert not objects(archive)
+
+
+# --- delete markers -------------------------------------------------------------------------------
+
+
+def forbid_listing_merged_ranges(archive, monkeypatch):
+    """Fail at a listing that would pass delete markers in a bucket with versioning."""
+    merged_until = last_of(objects(archive, "merged")[-1])
+    real = FolderStore.names
+
+    def names(store, prefix, after="", limit=None):
+        if prefix.endswith(("/log/", "/checksums/", "/landmarks/")):
+            assert after >= f"{prefix}{merged_until:016}"
+        return real(store, prefix, after, limit)
+
+    monkeypatch.setattr(FolderStore, "names", names)
+
+
+@pytest.mark.parametrize("state", ["no base", "base", "expired"])
+def test_regular_work_and_the_newest_restore_list_no_merged_range(
+    archive, log, writer, new_writer, monkeypatch, state
+):
+    if state != "no base":
+        store_base(log, writer)
+    cutoff = (log.stamp if state == "expired" else FIRST_STAMP + 20) / 1e6
+    write(log, writer, 2 * GROUP)
+    merge(archive)
+    remove_older(archive, cutoff)
+
+    forbid_listing_merged_ranges(archive, monkeypatch)
+    assert Generation(archive, 1).can_restore(writer._position)
+    remove_older(archive, cutoff)
+    write(log, new_writer())
+    assert restored(archive, NEWEST) == log.files
+
+
+def test_large_first_segment_needs_no_listing_and_expires(archive, log, new_writer, monkeypatch):
+    monkeypatch.setattr(merger_module, "MAX_SMALL", 2000)
+    writer = new_writer()
+    log.commit("app", 90)
+    write(log, writer)
+    store_base(log, writer)
+    since = log.stamp
+    write(log, writer, GROUP + KEPT)
+    merge(archive)
+    assert segment_name(1, 1) in objects(archive)
+
+    with monkeypatch.context() as patch:
+        forbid_listing_merged_ranges(archive, patch)
+        assert Generation(archive, 1).has_whole_log
+        assert restored(archive, NEWEST) == log.files
+    remove_older(archive, since / 1e6)
+    assert segment_name(1, 1) not in objects(archive)
+
+
+def test_newest_restore_falls_back_on_the_checksums_of_merged_ranges(archive, log, writer):
+    merge(archive)
+    archive.store.remove(objects(archive, "checksums")[-KEPT:])
+    with closing(Builder(lambda _: Pages(), print)) as copy:
+        archive.restore(Stamp(NEWEST), copy)
+    assert copy.compared == last_of(objects(archive, "merged")[-1])
+
+    archive.put_checksums(1, Checksums(log.index, log.index, {"app": 1}))
+    with pytest.raises(Mismatch, match="before it"):
+        restored(archive, NEWEST)
 
 
 # --- short runs -----------------------------------------------------------------------------------
