@@ -16,6 +16,9 @@ from dqlite_dbapi.cli.url_argument import url_argument
 from dqlite_dbapi.cli.verify import verify
 
 _member = argument("member", "Id or address of the member.")
+_force = click.option(
+    "--force", is_flag=True, help="Go ahead even if the remaining voters have no running majority."
+)
 
 
 @click.group(cls=Commands, no_args_is_help=False)
@@ -54,26 +57,28 @@ def add(url: Options, member_id: int, address: str, role: str) -> None:
 @url_argument
 @_member
 @argument("role", "New role of the member.", type=click.Choice(ROLES))
-def assign(url: Options, member: str, role: str) -> None:
+@_force
+def assign(url: Options, member: str, role: str, force: bool) -> None:
     """Make MEMBER a voter, standby or spare.
 
     If MEMBER is the leader, it transfers leadership first. The cluster maintains a target number of
     voters and standbys, and soon reverts a change that does not fit: in a cluster of three, a spare
     becomes a voter again.
     """
-    node = member_changes.assign(url, member, role)
+    node = member_changes.assign(url, member, role, force=force)
     say(f"member {node.id} at {node.address} is a {role}")
 
 
 @cluster.command(epilog=examples("dqlite-py cluster remove db1:9001 db3:9001"))
 @url_argument
 @_member
-def remove(url: Options, member: str) -> None:
+@_force
+def remove(url: Options, member: str, force: bool) -> None:
     """Remove MEMBER from the cluster.
 
     If MEMBER is the leader, it transfers leadership first.
     """
-    node = member_changes.remove(url, member)
+    node = member_changes.remove(url, member, force=force)
     say(f"member {node.id} at {node.address} was removed")
 
 

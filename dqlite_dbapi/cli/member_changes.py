@@ -16,20 +16,50 @@ def role(name: str) -> Role:
     return Role[name.upper()]
 
 
-def assign(url: Options, member: str, role_name: str) -> NodeInfo:
-    """Give `member` the role called `role_name`, and return the member as it was before."""
+def assign(url: Options, member: str, role_name: str, *, force: bool = False) -> NodeInfo:
+    """Give `member` the role called `role_name`, and return the member as it was before.
+
+    Raises `ClickException` if the cluster would lose its quorum, unless `force` is set.
+    """
     with Client(url) as client:
         node = find_member(client, member)
+        if role(role_name) != Role.VOTER and not force:
+            _check_quorum_without(client, node, "assign")
         client.assign(node.id, role(role_name))
     return node
 
 
-def remove(url: Options, member: str) -> NodeInfo:
-    """Remove `member` from the cluster, and return it as it was before."""
+def remove(url: Options, member: str, *, force: bool = False) -> NodeInfo:
+    """Remove `member` from the cluster, and return it as it was before.
+
+    Raises `ClickException` if the cluster would lose its quorum, unless `force` is set.
+    """
     with Client(url) as client:
         node = find_member(client, member)
+        if not force:
+            _check_quorum_without(client, node, "remove")
         client.remove(node.id)
     return node
+
+
+def _check_quorum_without(client: Client, node: NodeInfo, command: str) -> None:
+    """Refuse to take a member's vote if the other voters would have no running majority."""
+    if node.role != Role.VOTER:
+        return
+    health = client.health()
+    if health.is_out_of_reach:  # this machine cannot tell which members run
+        return
+
+    others = [each for each in health.members if each.role == Role.VOTER and each.id != node.id]
+    # A voter that is only behind catches up by itself.
+    down = [each.address for each in others if not each.takes_part and not each.is_behind]
+    if down and len(others) - len(down) <= len(others) // 2:
+        verb, them = ("is", "that member") if len(down) == 1 else ("are", "those members")
+        raise click.ClickException(
+            f"without the vote of {node.address}, the cluster would lose its quorum and stop,"
+            f" because {', '.join(down)} {verb} not available; start or remove {them} first, or"
+            f" use `dqlite-py cluster {command} --force`"
+        )
 
 
 def transfer(url: Options, member: str | None) -> str:

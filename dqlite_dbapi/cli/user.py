@@ -116,7 +116,7 @@ def _line(account: User) -> str:
 
 @user.command(
     epilog=examples(
-        "dqlite-py user rotate db1:9001 shop > shop.password",
+        "dqlite-py user rotate db1:9001 shop > new-password",
         "dqlite-py user rotate db1:9001 shop --finish",
     )
 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import pytest
 
@@ -12,8 +13,9 @@ import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY, UNKNOWN, StatusDisplay
-from dqlite_node import Node
+from dqlite_node import LocalCluster, Node
 from dqlite_node.local_cluster import reserve_port
+from tests.support.leaders import STEADY
 from tests.support.netns import Network
 from tests.support.waiting import wait_until
 
@@ -179,6 +181,41 @@ def test_member_can_be_removed_and_added_again(work, url, dqlite_cluster):
         words = ("cluster", "add", url, follower.id, follower.address, "--role", "standby")
         work(*words)
         assert {each.id: each.role for each in client.cluster()}[follower.id] == 1
+
+
+def test_a_vote_that_the_quorum_needs_is_not_taken(run, work, monkeypatch):
+    with LocalCluster(3, **STEADY) as cluster:
+        at = cluster.leader_index()
+        leader, alive, dead = (cluster.addresses[(at + each) % 3] for each in range(3))
+        cluster.kill((at + 2) % 3)
+        slips = [
+            ("remove", leader, alive),
+            ("remove", leader, leader),
+            ("assign", leader, alive, "spare"),
+        ]
+        for words in slips:
+            done = run("cluster", *words)
+            assert done.exit_code == exit_status.FAILED
+            assert f"{dead} is not available" in done.stderr
+
+        with monkeypatch.context() as patch:  # these changes would stop the cluster
+            changes, health = [], Client.health
+            for name in ("remove", "assign"):
+                patch.setattr(Client, name, lambda *change: changes.append(change))
+            for words in slips:
+                work("cluster", *words, "--force")
+            patch.setattr(Client, "health", lambda own: replace(health(own), is_out_of_reach=True))
+            work("cluster", *slips[0])
+            assert len(changes) == len(slips) + 1
+
+        work("cluster", "assign", leader, alive, "voter")
+        work("cluster", "remove", leader, dead)
+        work("cluster", "remove", leader, leader, within=30)
+        with closing(dqlite_dbapi.connect(alive, autocommit=True)) as db:
+            db.execute("CREATE TABLE written (a)")
+        doctor = run("doctor", alive)
+        assert doctor.exit_code == exit_status.FAILED
+        assert "use three voters" in doctor.stdout
 
 
 @pytest.mark.parametrize(
