@@ -56,17 +56,19 @@ def can_replace_leader(follower: Profile, leader: Profile) -> bool:
     """Whether a follower's copy is as good a source as the leader's, or a better one."""
     if trust(leader) >= Trust.SUSPECT:  # an unconfirmed copy may have been taken from the leader
         return trust(follower) in (Trust.CONFIRMED, Trust.DISPUTED)
+    if follower.is_tiebreaker and trust(leader) is Trust.CONFIRMED:  # its link may be slow
+        return False
     return trust(follower) is Trust.CONFIRMED and trust(leader) is not Trust.DISPUTED
 
 
 def best_first(profiles: Mapping[str, Profile], leader: str) -> list[str]:
     """Return the addresses: followers that can replace the leader, the leader, then the others."""
 
-    def rank(address: str) -> tuple[bool, bool, Trust]:
+    def rank(address: str) -> tuple[bool, bool, Trust, bool]:
         own = profiles[address]
         is_follower = address != leader
         is_first = is_follower and leader in profiles and can_replace_leader(own, profiles[leader])
-        return not is_first, is_follower, trust(own)
+        return not is_first, is_follower, trust(own), own.is_tiebreaker
 
     return sorted(profiles, key=rank)
 
@@ -120,25 +122,42 @@ class Sources:
             yield Sleep(_POLL_INTERVAL)
 
         leader_profile = yield from profile.read(leader)
-        if size <= _SMALL and trust(leader_profile) is Trust.CONFIRMED:
+        is_good_source = (
+            trust(leader_profile) is Trust.CONFIRMED and not leader_profile.is_tiebreaker
+        )
+        if size <= _SMALL and is_good_source:
             return None
+        return (yield from self._race_followers(leader, leader_profile, entries))
+
+    def _race_followers(
+        self, leader: Session, leader_profile: Profile, entries: int
+    ) -> Flow[Session | None]:
+        """Return the first follower that can replace the leader; tiebreakers get a second round."""
+        tiebreakers: list[str] = []
 
         def try_follower(address: str) -> Flow[Session]:
             session = yield from self._greet_peer(leader, address)
-            if not can_replace_leader((yield from profile.read(session)), leader_profile):
+            own = yield from profile.read(session)
+            if not can_replace_leader(own, leader_profile):
                 raise OperationalError("the leader has the better copy", address=address)
+            if own.is_tiebreaker and address not in tiebreakers:
+                tiebreakers.append(address)
+                raise OperationalError("other members come before a tiebreaker", address=address)
             yield from self.catch_up(session, entries)
             return session
 
-        attempts = tuple(
-            partial(try_follower, member.address)
+        followers = [
+            member.address
             for member in leader.members
             if member.role != Role.SPARE and member.address != leader.leader
-        )
-        if not attempts:
-            return None
-        winner = yield Race(attempts, RACE_WIDTH)
-        return winner.value if winner else None
+        ]
+        for addresses in (followers, tiebreakers):
+            attempts = tuple(partial(try_follower, each) for each in addresses)
+            if attempts:
+                follower: Session | None = (yield Race(attempts, RACE_WIDTH)).value
+                if follower is not None:
+                    return follower
+        return None
 
     def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
         """Connect to a member from the member list of `session`."""
@@ -195,7 +214,7 @@ class Sources:
 
         It also asks those that other members list. `errors` gets those that do not answer.
         """
-        ranks: dict[str, tuple[int, Trust]] = {}
+        ranks: dict[str, tuple[int, Trust, bool]] = {}
         # For each address, the list by which it is known. Another cluster may use it by now.
         known = dict.fromkeys(self.view.candidates(), self.view.members)
 
@@ -214,7 +233,7 @@ class Sources:
 
             errors.update(members.errors)
             for address, (entries, peer) in answers.items():
-                ranks[address] = -entries, trust(peer)
+                ranks[address] = -entries, trust(peer), peer.is_tiebreaker
                 for member in peer.members:
                     known.setdefault(member.address, peer.members)
         return sorted(ranks, key=ranks.__getitem__)

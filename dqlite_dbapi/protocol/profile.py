@@ -42,6 +42,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
     "tls_method": str,
+    "is_tiebreaker": bool,
 }
 
 
@@ -101,6 +102,7 @@ class Profile:
     does not report this. `users_revision`: the last change of the users that it knows; None without
     a secret. `release`: its version of dqlite-python, such as `0.2.0`; "" if it reports none.
     `tls_method`: how it reaches OpenSSL, in words; "" if it is open or does not report this.
+    `is_tiebreaker`: it runs with the option `tiebreaker`; releases up to 0.5.0 do not report this.
     """
 
     leader: str = ""
@@ -127,6 +129,7 @@ class Profile:
     is_suspect: bool = False
     tls_method: str = ""
     refuses_clients: bool = False
+    is_tiebreaker: bool = False
 
     @property
     def copy_state(self) -> CopyState:

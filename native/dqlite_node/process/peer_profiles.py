@@ -118,6 +118,7 @@ class PeerProfiles:
             users_revision=users_revision,
             release=__version__,
             tls_method=tls_method(),
+            is_tiebreaker=self._settings.tiebreaker,
         )
 
     def _access(self) -> tuple[str, int | None]:

@@ -75,6 +75,12 @@ def test_backup_sources_are_ranked_by_leadership_and_copy_state(leader, order):
     assert SUSPECT.copy_state is CopyState.DISPUTED
 
 
+@pytest.mark.parametrize("leader", ["", "c", "t", "u"])
+def test_tiebreaker_is_the_last_of_the_sound_sources(leader):
+    profiles = {"u": UNCHECKED, "t": Profile(is_tiebreaker=True), "c": CONFIRMED}
+    assert "".join(best_first(profiles, leader)) == "ctu"
+
+
 def test_backup_prefers_the_leader_and_warns_when_copies_differ(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=200, **OPTIONS) as cluster:
         fill(cluster.addresses, cluster.members)

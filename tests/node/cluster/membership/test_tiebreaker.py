@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +16,9 @@ from dqlite_dbapi import (
     Profile,
     Role,
 )
+from dqlite_dbapi.backup import source_member
+from dqlite_dbapi.protocol.profile import Trust
+from dqlite_dbapi.snapshot import dump
 from dqlite_node import App, Node, NodeError
 from dqlite_node.cluster.membership import join, tiebreaker
 from dqlite_node.embedded_member import SharedMember
@@ -58,6 +61,32 @@ def test_commits_that_only_the_tiebreaker_has_reach_the_next_leader(three, event
     eventually(lambda: three.leader(1) == 1, 60)
     write(returned, "later")
     assert read(returned) == ["later", "missed"]
+
+
+@pytest.mark.slow
+def test_dump_reads_the_tiebreaker_only_if_no_server_is_sound(
+    three, eventually, monkeypatch, tmp_path
+):
+    def source(unconfirmed):
+        def trust(copy):
+            return Trust.UNCONFIRMED if copy.id in ids else Trust.CONFIRMED
+
+        ids = [three.apps[each].id for each in unconfirmed]
+        monkeypatch.setattr(source_member, "trust", trust)
+        return three.addresses.index(dump(db, tmp_path / "copy.db").address)
+
+    monkeypatch.setattr(source_member, "_SMALL", 0)
+    monkeypatch.setattr(  # a busy machine needs more time to answer
+        "dqlite_dbapi.backup.dump.Sources", lambda *given: source_member.Sources(*given[:3], 30)
+    )
+    eventually(lambda: three.leader() != 2, 60)
+    leader = three.leader()
+    follower = 1 - leader
+    with closing(three.apps[0].connect("app", autocommit=True)) as db:
+        db.execute("CREATE TABLE dumped (a)")
+        assert source(unconfirmed=[follower]) == leader
+        assert source(unconfirmed=[leader]) == follower
+        assert source(unconfirmed=[leader, follower]) == 2
 
 
 @pytest.mark.parametrize(
