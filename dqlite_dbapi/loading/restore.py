@@ -190,6 +190,18 @@ def _conflict() -> OperationalError:
     )
 
 
+class _Checksum:
+    """A checksum that ignores the order of rows, which changes when an R-tree is filled again."""
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    def add(self, row: tuple[Any, ...]) -> None:
+        """Include a row."""
+        digest = blake2b(marshal.dumps(row, 2)).digest()
+        self.value += int.from_bytes(digest, "little")
+
+
 class Loader:
     """Runs one load. It needs a connection of its own."""
 
@@ -333,11 +345,11 @@ class Loader:
             hint="if another program wrote to the database, load again with overwrite=True",
         )
 
-    def _target_checksum(self, table: Table) -> Flow[str]:
+    def _target_checksum(self, table: Table) -> Flow[int]:
         """Hash a table's rows in the target."""
-        digest = blake2b()
-        yield from self._each_row(table.compare, lambda row: digest.update(marshal.dumps(row, 2)))
-        return digest.hexdigest()
+        checksum = _Checksum()
+        yield from self._each_row(table.compare, checksum.add)
+        return checksum.value
 
     def _each_row(self, sql: str, consume: Callable[[tuple[Any, ...]], object]) -> Flow[int]:
         """Pass the rows of a query to `consume`, and count them. One chunk is held at a time."""
@@ -352,14 +364,14 @@ class Loader:
             yield from self._executor.stream.read_chunk(reply)
         return count
 
-    def _source_checksum(self, table: Table) -> Flow[str]:
+    def _source_checksum(self, table: Table) -> Flow[int]:
         """Hash the same rows in the source."""
-        digest = blake2b()
+        checksum = _Checksum()
         for number, row in enumerate(self._source.comparison_rows(table)):
-            digest.update(marshal.dumps(tuple(row), 2))
+            checksum.add(tuple(row))
             if not number % YIELD_EVERY:
                 yield Sleep(0)  # lets other tasks run
-        return digest.hexdigest()
+        return checksum.value
 
     def _count_violations(self) -> Flow[int | None]:
         """Count rows that break foreign keys. Return None if SQLite cannot check them."""

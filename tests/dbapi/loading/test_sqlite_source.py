@@ -29,6 +29,20 @@ def test_iterdump_output_is_loaded(copies, target, full):
         assert connection.execute("SELECT id FROM boxes WHERE x1 > 2").fetchall() == [(5,)]
 
 
+def test_check_accepts_an_r_tree_whose_rows_come_in_another_order(copies, target):
+    boxes = [(key, key * 37 % 101 / 7, key * 37 % 101 + 1) for key in range(500)]
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as database:
+        database.execute("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)")
+        database.executemany("INSERT INTO boxes VALUES (?, ?, ?)", boxes)
+        database.commit()
+        expected = database.execute("SELECT * FROM boxes").fetchall()
+        copies.restore(target, database, check=True)
+    with closing(dqlite_dbapi.connect(target)) as connection:
+        copied = connection.execute("SELECT * FROM boxes").fetchall()
+    assert copied != expected
+    assert sorted(copied) == sorted(expected)
+
+
 def test_virtual_table_dump_of_an_older_python_is_loaded(copies, target):
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)")
