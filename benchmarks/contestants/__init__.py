@@ -141,7 +141,7 @@ def postgres_programs() -> tuple[Path, dict[str, str]]:
     return max(unpacked.glob(pattern)).parent, {"LD_LIBRARY_PATH": libraries}
 
 
-def _installed(requirement: str) -> Path:
+def installed(requirement: str) -> Path:
     """Return a folder with a package that the project's own environment does not need."""
     folder = BUILT / f"{requirement.partition('[')[0]}-{sys.implementation.cache_tag}"
     if not folder.exists():
@@ -158,7 +158,7 @@ def python_of(checkout: Path | None, *requirements: str) -> tuple[str, ...]:
     with suppress(FileExistsError):
         (folder / "benchmarks").symlink_to("../../benchmarks")
 
-    path = os.pathsep.join(map(str, [folder, *map(_installed, requirements)]))
+    path = os.pathsep.join(map(str, [folder, *map(installed, requirements)]))
     launcher = ("env", f"--chdir={folder}", f"PYTHONPATH={path}")
     if checkout is None:
         return (*launcher, sys.executable)

@@ -1,0 +1,154 @@
+"""The script of the guide from PostgreSQL keeps each value, or reports it."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import sqlalchemy as sa
+
+from benchmarks.contestants import BUILT, PSYCOPG, installed
+from benchmarks.emulation import LOCAL, Emulation
+from benchmarks.postgres import Postgres
+from tests.support.allocations import allocates_less_than
+from tests.support.generic_types import COLUMNS, Base, fill, things
+from tests.support.reader import blocks
+
+pytestmark = pytest.mark.release
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "coming-from-postgresql.md"
+(SCRIPT,) = (block for block in blocks(PAGE, "python") if "`move.py`" in block.lead)
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    """An engine that can create databases."""
+    BUILT.mkdir(exist_ok=True)
+    with ExitStack() as stack:
+        stack.enter_context(pytest.MonkeyPatch.context()).syspath_prepend(installed(PSYCOPG))
+        # The server may run as another user, who cannot enter pytest's folders.
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()), "postgres")
+        folder.mkdir()
+        server = Postgres(Emulation(folder, stack, LOCAL), stack, secured=False)
+        url = f"postgresql+psycopg://postgres:{server.password}@{server.address}"
+        yield sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT")
+
+
+@pytest.fixture
+def old(postgres, database):
+    with postgres.connect() as connection:
+        connection.exec_driver_sql(f'CREATE DATABASE "{database}"')
+        connection.exec_driver_sql(f"ALTER DATABASE \"{database}\" SET timezone = 'Europe/Berlin'")
+    engine = sa.create_engine(postgres.url.set(database=database), poolclass=sa.NullPool)
+    with engine.connect() as connection:
+        connection.exec_driver_sql("SET TIME ZONE 'UTC'")
+        fill(connection)
+        yield connection
+
+
+@pytest.fixture
+def new(single, database):
+    url = f"dqlite://{single.addresses[0]}/{database}?foreign_keys=true&timezone=utc"
+    with sa.create_engine(url, poolclass=sa.NullPool).connect() as connection:
+        yield connection
+
+
+@pytest.fixture
+def move(old, single, database, monkeypatch):
+    """Commit in PostgreSQL, and run the script with our URLs and models."""
+    source = old.engine.url.render_as_string(hide_password=False)
+    code = SCRIPT.code.replace("postgresql+psycopg://localhost/office", source)
+    code = code.replace("127.0.0.1:9001/office", f"{single.addresses[0]}/{database}")
+
+    def run(metadata=Base.metadata):
+        old.commit()
+        models = SimpleNamespace(Base=SimpleNamespace(metadata=metadata))
+        monkeypatch.setitem(sys.modules, "models", models)
+        program = {}
+        try:
+            exec(code, program)  # noqa: S102
+        finally:
+            program["source"].dispose()
+            program["target"].dispose()
+
+    return run
+
+
+def test_each_type_arrives_unchanged(old, new, move, capsys):
+    move()
+    assert capsys.readouterr().out == SCRIPT.output
+
+    nulls = [column.is_(None) for column in things.c]
+    query = sa.select(things, *nulls).order_by(things.c.id)
+    assert new.execute(query).all() == old.execute(query).all()
+    for name in ("uuid", "uuid_text", "aware", "naive", "day", "clock", "flag", "content"):
+        _, *values = COLUMNS[name]
+        for key, value in enumerate(values, 1):
+            lookup = sa.select(things.c.id).where(things.c[name] == value)
+            assert new.scalars(lookup).all() == [key], name
+
+
+def test_memory_does_not_grow_with_rows_that_refer_to_later_ones(old, new, move):
+    old.exec_driver_sql(
+        "INSERT INTO things (id, parent, body)"
+        " SELECT n, 10000, repeat('x', 6000) FROM generate_series(4, 10000) n"
+    )
+    with allocates_less_than(40e6):
+        move()
+    assert new.scalar(sa.select(sa.func.count(things.c.id))) == 10_000
+
+
+def test_all_tables_come_from_one_snapshot(old, new, move):
+    metadata = sa.MetaData()
+
+    class DeletesThings(sa.TypeDecorator):
+        impl = sa.Text
+        cache_ok = True
+
+        def process_bind_param(self, value, _dialect):
+            old.execute(things.delete())
+            old.commit()
+            return value
+
+    sa.Table("keyless", metadata, sa.Column("Log Line", DeletesThings))
+    things.to_metadata(metadata)
+    move(metadata)
+    assert old.scalars(sa.select(things.c.id)).all() == []
+    assert new.scalars(sa.select(things.c.id)).all() == [1, 2, 3]
+
+
+def test_failed_copy_stores_nothing(old, new, move):
+    old.exec_driver_sql("DROP TABLE keyless")
+    with pytest.raises(sa.exc.ProgrammingError, match="keyless"):
+        move()
+    assert sa.inspect(new).get_table_names() == []
+
+
+def test_row_without_its_parent_is_reported(old, move):
+    old.exec_driver_sql("ALTER TABLE things DROP CONSTRAINT things_parent_fkey")
+    old.execute(things.insert(), {"id": 4, "parent": 5})
+    with pytest.raises(SystemExit, match="'things without things': 1"):
+        move()
+
+
+@pytest.mark.filterwarnings("ignore:.*offset")
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (sa.Numeric(20, 2), "123456789012345678.91"),
+        (sa.Numeric, "0.123456789012"),
+        (sa.Float, "NaN"),
+        (sa.Time(timezone=True), "13:00-08"),
+        (sa.JSON(none_as_null=True), "null"),
+    ],
+)
+def test_changed_values_are_reported(old, move, kind, value):
+    table = sa.Table("lossy", sa.MetaData(), sa.Column("value", kind))
+    table.create(old)
+    old.exec_driver_sql(f"INSERT INTO lossy VALUES ('{value}'), (NULL), ('{value}')")
+    with pytest.raises(SystemExit, match=r"'lossy.value\w*': 2"):
+        move(table.metadata)
