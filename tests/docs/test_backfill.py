@@ -80,3 +80,13 @@ def test_a_script_survives_a_failover(victims, database, monkeypatch, script):
 
     run(script, kill_the_first_leader)
     assert (count_done(url, script), len(lines)) == (ROWS, 3)
+
+
+def test_euros_with_a_fraction_become_whole_cents(single, database, monkeypatch):
+    url = f"dqlite://{single.addresses[0]}/{database}"
+    create_users(url)
+    monkeypatch.setenv("DQLITE_URL", url)
+    with closing(dqlite_dbapi.connect(url, autocommit=True)) as db:
+        db.execute("UPDATE users SET credit = iif(id = 1, 19.99, NULL)")
+        run("to_cents.py", print)
+        assert db.execute("SELECT credit FROM users LIMIT 2").fetchall() == [(1999,), (None,)]

@@ -1,0 +1,62 @@
+"""The manual's recipes that convert stored values keep NULL, and what they cannot convert."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from alembic.util import CommandError
+
+from tests.support.generic_types import KEY
+from tests.support.reader import blocks
+
+GUIDES = Path(__file__).resolve().parents[2] / "docs" / "how-to"
+
+
+@pytest.fixture
+def connection(single, database):
+    url = f"dqlite://{single.addresses[0]}/{database}"
+    with sa.create_engine(url, poolclass=sa.NullPool).connect() as opened:
+        yield opened
+
+
+def convert(connection, purpose, column, kind, values):
+    """Return what the expression that the page has for `purpose` makes of these values."""
+    page = (GUIDES / "change-tables.md").read_text(encoding="utf-8")
+    (using,) = re.findall(rf"^\| .*{purpose}.* \| `(.*)` \|$", page, re.M)
+    connection.exec_driver_sql(f"CREATE TABLE t ({column})")
+    connection.exec_driver_sql("INSERT INTO t VALUES (?)", list(zip(values)))
+    op = Operations(MigrationContext.configure(connection))
+    op.alter_column("t", column, type_=kind, dqlite_using=using)
+    return connection.exec_driver_sql("SELECT * FROM t").scalars().all()
+
+
+@pytest.mark.parametrize(
+    ("purpose", "column", "kind", "values"),
+    [
+        ("since 1970", "created", sa.DateTime, {1.25: "1970-01-01 00:00:01.250000"}),
+        ("hyphens", "id", sa.String(36), {KEY.hex: str(KEY), str(KEY): str(KEY), "": ""}),
+        ("JSON string", "note", sa.JSON, {"null": '"null"', "": '""'}),
+    ],
+)
+def test_conversion_keeps_null_and_the_whole_value(connection, purpose, column, kind, values):
+    assert convert(connection, purpose, column, kind, [None, *values]) == [None, *values.values()]
+
+
+def test_number_that_is_no_time_fails_instead_of_becoming_null(connection):
+    with pytest.raises(CommandError, match="1700000000000"):
+        convert(connection, "since 1970", "created", sa.DateTime, [1_700_000_000_000])
+
+
+def test_boolean_repair_converts_only_known_words(connection):
+    values = {"f": 0, "False": 0, "off": 0, "t": 1, "YES": 1, 0: 0, 1: 1, None: None, "?": "?"}
+    connection.exec_driver_sql("CREATE TABLE users (is_admin BOOLEAN)")
+    connection.exec_driver_sql("INSERT INTO users VALUES (?)", list(zip(values)))
+    (repair,) = blocks(GUIDES / "coming-from-postgresql.md", "sql")
+    connection.exec_driver_sql(repair.code)
+    stored = connection.exec_driver_sql("SELECT * FROM users").scalars().all()
+    assert stored == list(values.values())
