@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from dqlite_dbapi.cli.csv_load.inference import as_blob, as_number, with_point
+from dqlite_dbapi.cli.csv_load.inference import as_blob, as_boolean, as_number, with_point
 from dqlite_dbapi.sql.ddl import affinity
 
 #: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
@@ -38,6 +38,16 @@ class Column(NamedTuple):
         """Whether the type says that all values are numbers."""
         return self.converts and _FOR_NUMBERS.search(self.declared) is not None
 
+    @property
+    def is_boolean(self) -> bool:
+        """Whether the type says that all values are true or false."""
+        return self.declared.upper() in ("BOOLEAN", "BOOL")
+
+    @property
+    def is_blob(self) -> bool:
+        """Whether the type says that all values are bytes."""
+        return "BLOB" in self.declared.upper()
+
 
 def converter(
     column: Column, null: str | None, decimal_comma: bool, has_groups: bool
@@ -46,7 +56,7 @@ def converter(
     is_text = column.affinity == "TEXT"
     is_numeric = column.is_numeric
     missing = {null} if is_text else {null, ""}
-    is_blob = "BLOB" in column.declared.upper()
+    is_blob = column.is_blob
     has_comma = decimal_comma and not is_text
 
     def convert(texts: Sequence[str]) -> Sequence[object]:
@@ -58,6 +68,8 @@ def converter(
 
         if is_numeric and not is_blob and _may_be_misread(values):
             values = list(map(as_number, values))
+        elif column.is_boolean:
+            values = list(map(as_boolean, values))
 
         if missing.isdisjoint(texts):
             return values
@@ -114,6 +126,17 @@ def match_header(header: Sequence[str], columns: Sequence[Column]) -> list[Colum
         or (similar.get(_normalize(name)) if any(map(str.isalpha, name)) else None)
         for name, written in zip(unique_names(header), header, strict=True)
     ]
+
+
+def needed_width(first: Sequence[str], columns: Sequence[Column]) -> int:
+    """Return how many of a file's columns are loaded even if they have neither name nor values.
+
+    `first` is the file's first line. `columns` are those of the table, if it exists.
+    """
+    if not columns:
+        return 1
+    named = [number for number, column in enumerate(match_header(first, columns), 1) if column]
+    return max(named, default=len(columns))  # without a header, each column gets a value
 
 
 def _normalize(name: str) -> str:

@@ -61,6 +61,7 @@ _AMOUNT = re.compile(
 ).fullmatch
 #: A blob as `sql --format csv` writes it.
 _BLOB = re.compile("x'([0-9a-f]*)'").fullmatch
+_BOOLEANS = {"t": 1, "true": 1, "yes": 1, "f": 0, "false": 0, "no": 0}
 _MAX_LENGTH = 400  #: characters of a number
 _MAX_WORDS = 500  #: words after which a column that has more words than numbers is certainly text
 
@@ -101,9 +102,14 @@ _FITTING = {
 }
 
 
+def is_missing(value: str) -> bool:
+    """Whether a value is blank, or a placeholder such as NA."""
+    return value in MISSING or value.isspace()
+
+
 def form_of(value: str) -> Form:
     """Classify a value. Blanks around a number do not count, as for SQLite."""
-    if value in MISSING or value.isspace():
+    if is_missing(value):
         return Form.MISSING
     if len(value) % 2 and _BLOB(value):
         return Form.BLOB
@@ -162,6 +168,11 @@ def as_number(value: str) -> float | str:
         return float(value)
     plain = _with_usual_sign(value.strip(" "))
     return plain if plain != value and form_of(value) is Form.SIGNED else value
+
+
+def as_boolean(value: str) -> int | str:
+    """Return 1 or 0 for a word such as `true` or `F`; other texts stay as they are."""
+    return _BOOLEANS.get(value.strip().lower(), value)
 
 
 def as_blob(value: str) -> bytes | str:

@@ -22,10 +22,17 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
-from dqlite_dbapi.cli.csv_load.columns import Column, converter, match_header, unique_names
+from dqlite_dbapi.cli.csv_load.columns import (
+    Column,
+    converter,
+    match_header,
+    needed_width,
+    unique_names,
+)
+from dqlite_dbapi.cli.csv_load.declared_types import TypeCheck
 from dqlite_dbapi.cli.csv_load.inference import ColumnStats, is_grouped, with_point
 from dqlite_dbapi.cli.csv_load.load_warnings import Target, kept_types, names_as_row, row_as_names
-from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, RowReader
+from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, Row, RowReader
 from dqlite_dbapi.loading.resumable import START, LoadState, ResumableLoad, StateTable
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
@@ -39,6 +46,7 @@ _MAX_TEXT = 1 << 20
 _CHUNK_ROWS = 1000
 _LARGE_ROW = 16 << 20  #: characters of a row that may be too much for one transaction
 _MAX_COLUMNS = 2000  #: SQLite's limit for a table
+_MIN_TITLE_WIDTH = 3  #: columns from which a first line with one name is taken for a title
 _MAX_NOTES = 20  #: on values; one more names the other columns
 _CREATE_STATE = (
     f"CREATE TABLE IF NOT EXISTS {CSV_LOAD_TABLE} (target TEXT, file TEXT, rows INTEGER NOT NULL,"
@@ -155,6 +163,7 @@ class _Import:
         self._accepted = 0  # rows of the last batch before the one that a member has refused
         self._notes: list[str] = []
         self._grouped: list[bool] = []  # for each column: whether its points may separate thousands
+        self._type_checks: list[TypeCheck] = []  # for each column
 
     def run(self) -> Imported:
         """Check the file, make the table if it is missing, and insert what it lacks."""
@@ -173,20 +182,22 @@ class _Import:
 
     def _check(self) -> tuple[list[Column], bool]:
         """Read the whole file. Return the columns for its values, and whether it has a header."""
-        rows = self._file.rows("check")
-        first = rows.take(1, _MAX_TEXT)
-        if not first:
+        written = next(self._file.numbered_rows(), None)
+        if written is None:
             raise click.ClickException(f"{self._file.path} is empty")
 
+        columns = self._columns()
+        self._file.drop_empty_last_columns(keep=needed_width(written.values, columns))
+        rows = self._file.rows("check")
+        first = rows.take(1, _MAX_TEXT)
         header = first[0]
-        line = next(self._file.numbered_rows()).line
+        line = written.line
         if len(header) > _MAX_COLUMNS:
             raise click.ClickException(
                 f"{self._file.path}, line {line}: {len(header):,} columns, but a table has at most"
                 f" {_MAX_COLUMNS:,}; split the file, or transpose it"
             )
 
-        columns = self._columns()
         is_new = not columns
         has_header = True
         if is_new:
@@ -208,7 +219,7 @@ class _Import:
 
         is_inferred = [is_new and not column.declared for column in columns]
         if is_new:
-            columns = self._create(columns, scans, line)
+            columns = self._create(columns, scans, written)
 
         # Where the decimal sign is a comma, semicolons usually separate the values.
         has_commas = self._file.separator == ";" or any(s.has_decimal_comma for s in scans)
@@ -231,6 +242,7 @@ class _Import:
         """Collect statistics for each column, and detect a repeated header line."""
         scans = [ColumnStats(column.converts) for column in columns]
         self._grouped = [True] * len(columns)
+        self._type_checks = [TypeCheck(column) for column in columns]
         for chunk in chunks:
             if header in chunk:
                 rows = islice(self._file.numbered_rows(), 1, None)
@@ -243,7 +255,9 @@ class _Import:
 
             for number, values in enumerate(zip(*chunk, strict=True)):
                 self._grouped[number] = self._grouped[number] and is_grouped(values)
-                scans[number].add(self._normalize(values))
+                normalized = self._normalize(values)
+                scans[number].add(normalized)
+                self._type_checks[number].add(normalized)
         return scans
 
     def _normalize(self, values: Sequence[str]) -> Sequence[str]:
@@ -253,13 +267,15 @@ class _Import:
             values = ["" if value == null else value for value in values]
         return list(map(with_point, values)) if self._options.decimal_comma else values
 
-    def _create(self, columns: list[Column], scans: list[ColumnStats], line: int) -> list[Column]:
+    def _create(self, columns: list[Column], scans: list[ColumnStats], first: Row) -> list[Column]:
         """Create the table, and return its columns. Those without a type get one that fits."""
         pairs = list(zip(columns, scans, strict=True))
         unnamed = [stats for column, stats in pairs if column.name.startswith("?")]
-        if len(unnamed) == len(columns) - 1 > 1 and not all(each.is_empty for each in unnamed):
+        width = len(first.values)  # with the empty columns that were left out
+        may_be_title = len(unnamed) == len(columns) - 1 and width >= _MIN_TITLE_WIDTH
+        if may_be_title and not all(each.is_empty for each in unnamed):
             raise click.ClickException(
-                f"{self._file.path}, line {line} names only one of {len(columns)} columns; if it"
+                f"{self._file.path}, line {first.line} names only one of {width} columns; if it"
                 " is a title, use --skip with the number of lines above the column names"
             )
 
@@ -270,7 +286,11 @@ class _Import:
 
     def _value_notes(self, targets: list[Target], has_header: bool) -> Iterator[str]:
         """Yield the notes on values. The file is read once more, as far as their lines."""
-        notices = [(at, notice) for at, target in enumerate(targets) for notice in target.notices()]
+        notices = [
+            (at, notice)
+            for at, target in enumerate(targets)
+            for notice in self._type_checks[at].notices() + target.notices()
+        ]
         shown = notices[:_MAX_NOTES]
         pending = {(at, notice.value) for at, notice in shown}
         examples: dict[tuple[int, str], tuple[str, int]] = {}
@@ -304,7 +324,11 @@ class _Import:
             return chosen, has_header
 
         names = _listed(column.name for column in columns)
-        unknown = [name for name, column in zip(first, matches, strict=True) if column is None]
+        unknown = [
+            first[at].strip() or f"for the unnamed column {at + 1}"
+            for at, column in enumerate(matches)
+            if column is None
+        ]
         if has_header and unknown:
             reason = (
                 f"{self._table} has no column {_listed(unknown)} (its columns are {names});"

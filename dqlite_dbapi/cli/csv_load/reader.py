@@ -147,6 +147,7 @@ class CsvFile:
         self._encoding = encoding
         self._report = report
         self._pad = pad
+        self._kept: int | None = None  # the number of columns, if the last ones are left out
         self._quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
 
         with opened_text(path, encoding) as file:
@@ -187,7 +188,8 @@ class CsvFile:
         """Return notes on quotation marks that may belong to the values, after all was read."""
         hint = "if the quotation marks belong to the values, load the file with --no-quotes"
         if self._merged is not None:
-            line = next(row.line for row in self.numbered_rows() if row.values == self._merged)
+            merged = self._merged[: self._kept]
+            line = next(row.line for row in self.numbered_rows() if row.values == merged)
             at = next(at for at, value in enumerate(self._merged, 1) if _LINE_END.search(value))
             last = line + len(_LINE_END.findall("\0".join(self._merged)))
             return [
@@ -202,6 +204,18 @@ class CsvFile:
                 f" marks, although other values have such marks without being quoted; {hint}"
             ]
         return []
+
+    def drop_empty_last_columns(self, keep: int) -> None:
+        """From now on, leave out the last columns that are empty in each line, even the first.
+
+        At least `keep` columns stay. The file is read up to the first value in its last column.
+        """
+        for row in chain.from_iterable(self._blocks(f"check {self.path.name}")):
+            while any(map(str.strip, row[keep:])):
+                keep += 1
+            if keep >= len(row):
+                return
+        self._kept = keep
 
     def rows(self, purpose: str) -> RowReader:
         """Return a reader of all rows, without empty lines.
@@ -246,6 +260,8 @@ class CsvFile:
                 # With more lines than rows, a quoted value contains a line end.
                 if self._merged is None and reader.line_num - begin > len(rows):
                     self._merged = next(filter(self._looks_merged, cleaned), None)
+                if self._kept is not None:
+                    cleaned = [row[: self._kept] for row in cleaned]
                 if cleaned:
                     yield cleaned
 
@@ -288,7 +304,7 @@ class CsvFile:
                             raise csv.Error(_wrong_width(row, width, first))
                         if "\0" in "".join(values):
                             raise csv.Error("a value contains a NUL character")
-                        yield row
+                        yield Row(begin, row.values[: self._kept])
                     begin = self._skipped + reader.line_num + 1
 
     @contextmanager

@@ -126,6 +126,67 @@ def test_warning_names_column_value_and_line(load, values, declared, told):
         assert f"({told!r} in line {values.split().index(told) + 2})" in note
 
 
+@pytest.mark.parametrize("is_new", [False, True])
+def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
+    words = {"t": 1, "F": 0, "TRUE": 1, "False ": 0, "Yes": 1, "no": 0, "1": 1, "0": 0, "": None}
+    text = "word,flag\n" + "".join(f"{word or 'f'},{word}\n" for word in words)
+    if is_new:
+        assert load(text, "--type", "flag=BOOLEAN") == ""
+    else:
+        assert load(text, columns="word TEXT, flag boolean") == ""
+    expected = [(word or "f", flag) for word, flag in words.items()]
+    assert read(url, "SELECT word, +flag FROM t") == expected
+
+
+@pytest.mark.parametrize(
+    ("declared", "right", "wrong", "told"),
+    [
+        ("BOOLEAN", "false", "falsch", "not Booleans"),
+        ("BOOL", "f", "NULL", "--null=NULL"),
+        ("CHAR(32)", "a-b", "123e4567-e89b-12d3-a456-426614174000", "UUIDs with hyphens"),
+        ("BLOB", "x'00ff'", "\\x00ff", "PostgreSQL's notation"),
+        ("DATE", "2026-03-14", "14.03.2026", "not ISO 8601"),
+        ("DATE", "2024-02-29", "2026-02-29", "not ISO 8601"),
+        ("DATE", "", "46095", "not ISO 8601"),
+        ("DATE", "2026-03-14", "NA", "--null=NA"),
+        ("DATETIME", "2026-03-14 09:30:00.5", "2026-03-14 09:30:00+00", "an offset"),
+        ("DATETIME", "2026-03-14", "2026-03-14 9:30", "not ISO 8601"),
+        ("TIMESTAMP", "2026-03-14T09:30", "2026-03-14T09:30Z", "an offset"),
+    ],
+)
+def test_value_unlike_its_declared_type_is_kept_with_a_note(
+    load, url, declared, right, wrong, told
+):
+    text = "id,a\n" + f"1,{right}\n" * 2000 + f"2,{wrong}\n"
+    (note,) = load(text, columns=f"id INTEGER, a {declared}").splitlines()
+    assert told in note
+    assert f"({wrong!r} in line 2002)" in note
+    assert read(url, "SELECT CAST(a AS TEXT) FROM t WHERE id = 2") == [(wrong,)]
+
+
+@pytest.mark.parametrize(
+    ("text", "columns", "rows"),
+    [
+        ("id,a,\n1,x,\n", None, [(1, "x")]),
+        ("id,a,,\n1,x,,\n", "id INT, a TEXT", [(1, "x")]),
+        ("id,a,\n1,,\n", None, [(1, "")]),
+        ("id,a,,\n1,x,,\n2,y,z,\n", None, [(1, "x", ""), (2, "y", "z")]),
+        ("id,\n1,\n", 'id INT, "?" TEXT', [(1, "")]),
+        ("1,,\n2,,\n", "id INT, a TEXT", [(1, ""), (2, "")]),
+    ],
+)
+def test_last_columns_without_name_and_values_are_left_out(load, url, text, columns, rows):
+    load(text, columns=columns)
+    assert read(url, "SELECT * FROM t") == rows
+
+
+def test_late_value_in_an_unnamed_last_column_is_refused(load, url):
+    text = "id,a,\n" + "1,x,\n" * 10_000 + "2,y,z\n"
+    told = load(text, columns="id INT, a TEXT", status=exit_status.FAILED)
+    assert "has no column for the unnamed column 3" in told
+    assert read(url, "SELECT * FROM t") == []
+
+
 def test_leading_zeros_late_in_a_text_column_get_a_warning(load):
     text = "a\n" + "".join(f"x{number}\n" for number in range(5000)) + "007\n"
     assert "('007' in line 5002)" in load(text, columns="a STRING")
