@@ -5,6 +5,7 @@ import random
 import sys
 
 from tests.faults.transactions.program import Program
+from tests.faults.transactions.statements import SIZE_LIMITS
 from tests.faults.transactions.wire import SoftTimeLimit
 
 _RESUME = dis.opmap.get("RESUME")
@@ -63,6 +64,7 @@ class _Interrupter:
 
 async def interrupt_each_point(member, seed, *, share=1.0):
     """Return what goes wrong in the program of a seed; `share`: of the points that are tried."""
+    member = member._replace(limits=list(SIZE_LIMITS))  # each run would wait for a time limit
     program = Program(member, seed, is_blocking=True)
     interrupter = _Interrupter(program, random.Random(seed), share)
     wrong = []

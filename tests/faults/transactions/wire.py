@@ -25,6 +25,7 @@ CANCELLATIONS = ("task", "wait_for", "scope")
 ONLY_AT_REQUEST = ("ended", "busy", "conflict", "alarm")
 _ENDED = struct.pack("<IBBHQ8s", 2, 0, 0, 0, STATEMENT_ENDED, b"ended")
 _BEGIN_FLAG = 128
+_MAX_SLOW_RUNS = 20  # of a program that waits for `statement_timeout` each time
 
 
 class _Run:
@@ -128,6 +129,8 @@ async def fail_each_request(member, seed, *, second_fault=False, sample=None):
         for number in range(1, requests + 1)
         for is_answer in ((False,) if name in ONLY_AT_REQUEST else (False, True))
     ]
+    if any("slow" in name for name, _ in program.steps):
+        sample = sample or _MAX_SLOW_RUNS
     plans = rng.sample(plans, min(len(plans), sample or len(plans)))
     print(f"{len(plans)} runs of {program}")
 
