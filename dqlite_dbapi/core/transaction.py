@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
@@ -147,6 +147,7 @@ class Delivery(Enum):
     """How the error of a statement reaches the program."""
 
     EXECUTE = auto()  # the call that runs the statement raises it
+    SAVEPOINT = auto()  # the same for SAVEPOINT or RELEASE, where no ROLLBACK TO is going to follow
     FETCH = auto()  # it follows the first rows, and the call that fetches more raises it
     DEFERRED = auto()  # it follows rows that the program has not fetched, and may never fetch
 
@@ -158,10 +159,24 @@ class Loss:
     reason: str
     cause: Error | None = None  #: the error of a statement; None if the connection broke
     is_reported: bool = False  #: whether a call has raised `cause`, or an error that names it
-    #: Names of the savepoints that follow other work. Going back to one relies on that work.
-    savepoints: frozenset[str] = frozenset()
-    first_savepoint: Statement | None = None  #: as in `Transaction`
-    is_implicit: bool = False  #: likewise
+
+    # These are as in `Transaction`, at the time of the loss.
+    opening: Statement | None = None
+    is_implicit: bool = False
+    savepoints: tuple[str, ...] = ()
+    empty_savepoints: int = 0
+
+    def savepoints_up_to(self, statement: Statement) -> tuple[str, ...]:
+        """Return the savepoints up to the one that `statement` goes back to, if it does."""
+        goes_back = statement.kind in (Kind.RELEASE, Kind.ROLLBACK_TO)
+        if not (goes_back and statement.target in self.savepoints):
+            return ()
+        return self.savepoints[: _innermost(self.savepoints, statement.target) + 1]
+
+    @property
+    def begin(self) -> Statement | None:
+        """The transaction's BEGIN; None if its first savepoint began it."""
+        return self.opening if self.opening and self.opening.kind is Kind.BEGIN else None
 
 
 class Transaction:
@@ -171,7 +186,7 @@ class Transaction:
         *("deadline", "is_committing", "is_internal", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
-        *("first_savepoint", "preamble", "repeatable", "outcome_deadline"),
+        *("empty_savepoints", "preamble", "repeatable", "outcome_deadline"),
         *("may_be_terminated", "is_terminated", "is_early", "was_early", "loss"),
     )
 
@@ -185,8 +200,7 @@ class Transaction:
         self.repeatable: tuple[Statement, ...] = ()  #: the same, before the running statement
 
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
-        #: The open SAVEPOINT that began it, by itself or by an implicit BEGIN.
-        self.first_savepoint: Statement | None = None
+        self.empty_savepoints = 0  #: how many of them were set before the first write
         #: The `transaction()` blocks that the program is in, the outermost first. They may outlast
         #: the transaction, which SQLite rolls back after some errors.
         self.blocks: list[object] = []
@@ -302,9 +316,6 @@ class Transaction:
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
-            is_first = not (self.savepoints or self.may_have_written)
-            if not self.is_open or (is_first and self.is_new and self.is_implicit):
-                self.first_savepoint = statement
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
                 # One statement, so that Ctrl-C cannot split it.
                 self.state, self.opening = TransactionState.OPEN, statement
@@ -313,14 +324,15 @@ class Transaction:
                 self.preamble = (statement,)
             elif self.repeatable:
                 self.preamble = (*self.repeatable, statement)
+            depth = len(self.savepoints)
             self.savepoints.append(statement.target)
+            is_empty = not self.may_have_written
+            self.empty_savepoints = depth + 1 if is_empty else min(self.empty_savepoints, depth)
         elif kind is Kind.RELEASE:
             if self._releases_all(statement):
                 self.ended()  # RELEASE of the outermost savepoint commits
             elif statement.target in self.savepoints:
                 del self.savepoints[_innermost(self.savepoints, statement.target) :]
-                if not self.savepoints:
-                    self.first_savepoint = None
         elif kind is Kind.ROLLBACK_TO and statement.target in self.savepoints:
             del self.savepoints[_innermost(self.savepoints, statement.target) + 1 :]
 
@@ -334,7 +346,6 @@ class Transaction:
         loss = None if self.state is TransactionState.LOST else self.loss
         # One statement, so that Ctrl-C cannot split it.
         self.state, self.opening, self.loss = TransactionState.IDLE, None, loss
-        self.first_savepoint = None
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_internal = False
@@ -356,7 +367,7 @@ class Transaction:
         """Record that the member has rolled back, since a statement has failed with `error`.
 
         As with `sqlite3`, the program may start over if it gets the error from that statement's own
-        call. In a `transaction()` block, or with a late error, it would store half of its work.
+        call. In a `transaction()` block, or with another `delivery`, it would store half its work.
         """
         if isinstance(error, IntegrityError):  # it has asked for that, as by ON CONFLICT ROLLBACK
             self.ended()
@@ -367,19 +378,32 @@ class Transaction:
         if self.blocks or delivery is not Delivery.EXECUTE:
             self.refuse_work(loss)
         else:
-            self.loss = loss if loss.savepoints else None
+            # A single savepoint without a BEGIN is the whole transaction, and hides nothing.
+            is_nested = len(loss.savepoints) > (loss.begin is None)
+            self.loss = loss if is_nested else None
             self.ended()
 
     def _describe_loss(self, reason: str, cause: Error | None = None) -> Loss:
         """Return the record for the loss of the open transaction."""
-        if self.loss is not None:  # for the program, this transaction continues an earlier one
-            return Loss(reason, cause, savepoints=self.loss.savepoints.union(self.savepoints))
+        names = tuple(self.savepoints)
+        if earlier := self.loss:  # for the program, this transaction continues that one
+            names = earlier.savepoints + names
+            return replace(earlier, reason=reason, cause=cause, is_reported=False, savepoints=names)
 
-        first = self.first_savepoint
-        later = frozenset(self.savepoints[1:] if first else self.savepoints)
         return Loss(
-            reason, cause, savepoints=later, first_savepoint=first, is_implicit=self.is_implicit
+            reason,
+            cause,
+            opening=self.opening,
+            is_implicit=self.is_implicit,
+            savepoints=names,
+            empty_savepoints=min(self.empty_savepoints, len(names)),
         )
+
+    def start_over(self) -> None:
+        """Give up a LOST transaction for a new one, if an error has told the program about it."""
+        is_lost = self.state is TransactionState.LOST and not self.blocks
+        if is_lost and self.loss is not None and self.loss.is_reported:
+            self.ended()
 
     def refuse_work(self, loss: Loss) -> None:
         """Refuse statements until the program rolls back; the server has no transaction."""

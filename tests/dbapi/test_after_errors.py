@@ -130,6 +130,15 @@ def test_begin_starts_over_after_a_late_error(db, watcher):
     assert stored(watcher) == [2]
 
 
+def test_run_transaction_starts_over_after_a_late_error(driver, driver_open):
+    db = driver_open()
+    db.executescript(SCHEMA)
+    insert(db, 1)
+    fail(db, "late memory")
+    driver.run(db, lambda each: insert(each, 2))
+    assert stored(db) == [2]
+
+
 def test_on_conflict_rollback_acts_as_in_sqlite3(db):
     insert(db, 1)
     db.execute("SAVEPOINT a")
@@ -222,7 +231,42 @@ def test_import_may_skip_its_first_record(session, watcher):
     assert stored(watcher) == [1, 2]
 
 
+def test_going_back_before_the_first_write_begins_again(connect, watcher):
+    db = connect(autocommit=True)
+    db.execute("BEGIN IMMEDIATE")
+    db.execute("SAVEPOINT a")
+    insert(db, 1)
+    fail(db)
+    db.execute("ROLLBACK TO a")
+    db.execute("RELEASE a")
+
+    insert(db, 2)
+    assert stored(watcher) == []
+    db.execute("COMMIT")
+    assert stored(watcher) == [2]
+
+
+def test_limit_at_a_savepoint_statement_needs_a_rollback(db, watcher):
+    watcher.execute("CREATE VIRTUAL TABLE words USING fts5 (body, content='')")
+    watcher.execute("INSERT INTO words (words, rank) VALUES ('hashsize', 100000000)")
+    insert(db, 1)
+    for _ in range(5):  # FTS5 keeps these in memory
+        db.execute("INSERT INTO words VALUES ((SELECT group_concat(hex(randomblob(500))) FROM n))")
+    with pytest.raises(OperationalError, match="max_transaction_size"):
+        db.execute("SAVEPOINT a")
+    assert_refuses_until_rollback(db, watcher)
+
+
 # -- disturbed rollbacks
+
+
+def test_rollback_statement_works_after_the_transaction_timeout(connect, watcher):
+    db = connect(transaction_timeout=60)
+    insert(db, 1)
+    db.executor.transaction.deadline -= 60
+    db.execute("ROLLBACK")
+    assert not db.in_transaction
+    assert stored(watcher) == []
 
 
 @pytest.mark.slow

@@ -88,11 +88,13 @@ class _Comparison:
             await self._follow_limit(sql)
         else:
             expected = await _error_of(lite, method, *arguments)
-            assert bool(error) == bool(expected) or "no transaction is active" in str(expected)
-            if REFUSAL in str(error):
-                assert self._has_lost_work
-                assert "no such savepoint" in str(expected)
+            goes_back = self._has_lost_work and "no such savepoint" in str(expected)
+            if goes_back and "no such savepoint" not in str(error):
+                assert REFUSAL in str(error) or (error is None and sql.startswith("ROLLBACK"))
                 await self._roll_back()
+            else:
+                assert REFUSAL not in str(error)
+                assert bool(error) == bool(expected) or "no transaction is active" in str(expected)
 
         self._has_lost_work &= bool(arguments)
         if not db.in_transaction and stored(lite) == stored(self._lite_watcher):
