@@ -170,8 +170,8 @@ def test_strict_and_without_rowid_options_are_reflected(db):
         dqlite_with_rowid=False,
     )
     made.create(db)
-    options = sa.inspect(db).get_table_options("made")
     if sa.__version__ >= "2.1":
+        options = sa.inspect(db).get_table_options("made")
         assert options == {"sqlite_with_rowid": False, "sqlite_strict": True}
     with db.connect() as connection, pytest.raises(sa.exc.DBAPIError):
         connection.execute(made.insert(), {"id": "not a number"})
