@@ -71,7 +71,7 @@ def installed(*requirements):
     [
         (ALEMBIC, ["alembic==1.18.0"]),
         (ALEMBIC, ["alembic==1.19.2"]),
-        (SQLALCHEMY, ["sqlalchemy==2.0.54"]),
+        (SQLALCHEMY, ["sqlalchemy==2.0.45"]),
         (OPENTELEMETRY, telemetry("0.58b0", "1.37.0")),
         (OPENTELEMETRY, telemetry("0.62b1", "1.41.1")),
         (PYTEST, ["pytest==7.4.4"]),

@@ -111,7 +111,7 @@ def test_an_unsupported_sqlalchemy_fails_only_for_dqlite():
     assert (first, len(errors)) == ("SQLiteImpl", 3)
     for error in errors:
         assert error.startswith("ImportError dqlite-python cannot use SQLAlchemy 2.")
-        assert "tested with SQLAlchemy 2.0.54 to" in error
+        assert "tested with SQLAlchemy 2.0.45 to" in error
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ CUTOFF = "2026-12-27T00:00:00Z"
 #: Replaces an application's own bounds: ZenML's exclude every version that the dialects support.
 ALEMBIC = "alembic==1.20.1"
 #: What this checkout needs. It is not installed itself; `variables_for` puts it on the path.
-DEPENDENCIES = ("SQLAlchemy[asyncio]>=2.0.54,<2.2", ALEMBIC, "cffi", "click", "PyYAML", "scramp")
+DEPENDENCIES = ("SQLAlchemy[asyncio]>=2.0.45,<2.2", ALEMBIC, "cffi", "click", "PyYAML", "scramp")
 
 
 def install(folder: Path, requirements: tuple[str, ...], excluded: tuple[str, ...] = ()) -> Path:
