@@ -22,6 +22,7 @@ class Column(NamedTuple):
 
     name: str
     declared: str
+    keeps_words: bool = False  #: a BOOLEAN column in which `t` and `f` are not converted
 
     @property
     def affinity(self) -> str:
@@ -68,7 +69,7 @@ def converter(
 
         if is_numeric and not is_blob and _may_be_misread(values):
             values = list(map(as_number, values))
-        elif column.is_boolean:
+        elif column.is_boolean and not column.keeps_words:
             values = list(map(as_boolean, values))
 
         if missing.isdisjoint(texts):

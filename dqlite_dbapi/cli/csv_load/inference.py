@@ -61,7 +61,7 @@ _AMOUNT = re.compile(
 ).fullmatch
 #: A blob as `sql --format csv` writes it.
 _BLOB = re.compile("x'([0-9a-f]*)'").fullmatch
-_BOOLEANS = {"t": 1, "true": 1, "yes": 1, "f": 0, "false": 0, "no": 0}
+BOOLEANS = {"t": 1, "true": 1, "yes": 1, "f": 0, "false": 0, "no": 0}
 _MAX_LENGTH = 400  #: characters of a number
 _MAX_WORDS = 500  #: words after which a column that has more words than numbers is certainly text
 
@@ -172,7 +172,7 @@ def as_number(value: str) -> float | str:
 
 def as_boolean(value: str) -> int | str:
     """Return 1 or 0 for a word such as `true` or `F`; other texts stay as they are."""
-    return _BOOLEANS.get(value.strip().lower(), value)
+    return BOOLEANS.get(value.strip().lower(), value)
 
 
 def as_blob(value: str) -> bytes | str:

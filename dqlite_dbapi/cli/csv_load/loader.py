@@ -22,6 +22,7 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
+from dqlite_dbapi.cli.csv_load.boolean_words import check_names_words, stored_words
 from dqlite_dbapi.cli.csv_load.columns import (
     Column,
     converter,
@@ -168,6 +169,7 @@ class _Import:
     def run(self) -> Imported:
         """Check the file, make the table if it is missing, and insert what it lacks."""
         columns, has_header = self._check()
+        columns = list(map(self._check_boolean_words, columns, self._type_checks))
 
         rows = self._file.rows("load")
         self._header = len(rows.take(int(has_header), _MAX_TEXT))
@@ -202,13 +204,14 @@ class _Import:
         has_header = True
         if is_new:
             types = {name.lower(): kind for name, kind in self._options.types.items()}
-            columns = [Column(name, types.pop(name.lower(), "")) for name in unique_names(header)]
+            names = unique_names(written.values)[: len(header)]
+            columns = [Column(name, types.pop(name.lower(), "")) for name in names]
             if types:
                 raise click.ClickException(f"{self._file.path} has no column {', '.join(types)}")
-            self._notes += row_as_names(header, [column.name for column in columns], line)
+            self._notes += row_as_names(header, names, line)
         else:
             self._notes += kept_types(self._options.types, columns)
-            columns, has_header = self._match_columns(header, line, columns)
+            columns, has_header = self._match_columns(header, written, columns)
 
         chunks = iter(lambda: rows.take(_CHUNK_ROWS, _MAX_TEXT), [])
         if has_header:
@@ -308,16 +311,34 @@ class _Import:
         if others := dict.fromkeys(targets[at].column.name for at, _ in notices[_MAX_NOTES:]):
             yield f"{len(others)} more columns have such values: {_listed(others)}"
 
+    def _check_boolean_words(self, column: Column, values: TypeCheck) -> Column:
+        """Return the column with `keeps_words` decided, and add a note if it will hold words."""
+        if not values.has_boolean_words:
+            return column
+
+        if check_names_words(self._connection, self._table, column):
+            self._notes.append(
+                f"column {column.name} keeps true and false as words, since its CHECK names them;"
+                " SQLAlchemy's Boolean reads every word as True"
+            )
+            return column._replace(keeps_words=True)
+
+        self._notes += stored_words(self._connection, self._table, column)
+        return column
+
     def _columns(self) -> list[Column]:
         """Return the table's columns, or an empty list if there is no table."""
         query = "SELECT name, type FROM pragma_table_info(?)"
         return [Column(*row) for row in self._connection.execute(query, (self._table,))]
 
     def _match_columns(
-        self, first: list[str], line: int, columns: list[Column]
+        self, first: list[str], written: Row, columns: list[Column]
     ) -> tuple[list[Column], bool]:
-        """Return the columns that a first line names and True, or all columns and False."""
-        matches = match_header(first, columns)
+        """Return the columns that a first line names and True, or all columns and False.
+
+        `written` is that line with its empty last columns, which count for names such as `?_3`.
+        """
+        matches = match_header(written.values, columns)[: len(first)]
         has_header = any(matches)
         chosen = list(filter(None, matches)) if has_header else columns
         if len(set(chosen)) == len(first):
@@ -339,7 +360,7 @@ class _Import:
                 f"it has {len(first)} values, but {self._table} has the columns {names}; begin the"
                 " file with a line that names the columns of its values"
             )
-        raise click.ClickException(f"{self._file.path}, line {line}: {reason}")
+        raise click.ClickException(f"{self._file.path}, line {written.line}: {reason}")
 
     # -- progress
 

@@ -139,6 +139,31 @@ def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
 
 
 @pytest.mark.parametrize(
+    ("check", "stored"),
+    [
+        ("CHECK (b IN ('t', 'f'))", "f"),
+        (", CHECK (upper(B) IN ('T', 'F'))", "f"),
+        ("CHECK (b IN (0, 1))", 0),
+        (", CHECK (b OR a = 'no')", 0),
+    ],
+)
+def test_boolean_column_keeps_words_if_its_check_names_them(load, url, check, stored):
+    told = load("a,b\nno,f\n", columns=f"a TEXT, b BOOLEAN {check}")
+    assert ("its CHECK names them" in told) == (stored == "f")
+    assert read(url, "SELECT +b FROM t") == [(stored,)]
+
+
+def test_note_repairs_words_that_a_boolean_column_already_holds(run, url, tmp_path):
+    run("sql", url, "CREATE TABLE t (b BOOLEAN); INSERT INTO t VALUES ('T'), ('no '), ('maybe')")
+    path = tmp_path / "t.csv"
+    path.write_text("b\nt\n")
+    _, repair = run("load", url, path).stderr.split("convert them with: ")
+    run("sql", url, repair)
+    assert read(url, "SELECT +b FROM t") == [(1,), (0,), ("maybe",), (1,)]
+    assert run("load", url, path).stderr == ""
+
+
+@pytest.mark.parametrize(
     ("declared", "right", "wrong", "told"),
     [
         ("BOOLEAN", "false", "falsch", "not Booleans"),
@@ -148,6 +173,11 @@ def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
         ("DATE", "2026-03-14", "14.03.2026", "not ISO 8601"),
         ("DATE", "2024-02-29", "2026-02-29", "not ISO 8601"),
         ("DATE", "", "46095", "not ISO 8601"),
+        ("DATE", "2026-03-14", "2026-03-14 00:00:00", "as 2026-03-14 in the file"),
+        ("DATETIME", "", "14.03.2026 09:30", "as 2026-03-14 09:30:00.000000 in the file"),
+        ("DATETIME", "", "2026-03-14T09:30Z", "in UTC as 2026-03-14 09:30:00.000000 in the file"),
+        ("DATETIME", "", "2026-03-14T09:30Z", "; if the offsets differ"),
+        ("TIMESTAMP", "", "1700000000", "; unless your program expects numbers"),
         ("DATE", "2026-03-14", "NA", "--null=NA"),
         ("DATETIME", "2026-03-14 09:30:00.5", "2026-03-14 09:30:00+00", "an offset"),
         ("DATETIME", "2026-03-14", "2026-03-14 9:30", "not ISO 8601"),
@@ -178,6 +208,12 @@ def test_value_unlike_its_declared_type_is_kept_with_a_note(
 def test_last_columns_without_name_and_values_are_left_out(load, url, text, columns, rows):
     load(text, columns=columns)
     assert read(url, "SELECT * FROM t") == rows
+
+
+@pytest.mark.parametrize("columns", [None, 'a INT, b INT, "?_3" TEXT'])
+def test_column_that_is_left_out_does_not_change_other_names(load, url, columns):
+    load("a,b,,\n1,2,x,\n", columns=columns)
+    assert read(url, "SELECT [?_3] FROM t") == [("x",)]
 
 
 def test_late_value_in_an_unnamed_last_column_is_refused(load, url):

@@ -1,0 +1,47 @@
+"""Finds BOOLEAN columns of an existing table that require or hold words instead of 1 and 0."""
+
+# ruff: noqa: S608 - names cannot be parameters; they are quoted
+from __future__ import annotations
+
+from typing import Any
+
+from dqlite_dbapi import Connection
+from dqlite_dbapi.cli.csv_load.columns import Column
+from dqlite_dbapi.cli.csv_load.inference import BOOLEANS
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import Definition
+from dqlite_dbapi.sql.identifiers import fold, literal
+
+_DEFINITION = (
+    "SELECT sql FROM sqlite_master WHERE name = ? COLLATE NOCASE AND sql LIKE 'CREATE TABLE%'"
+)
+_WORDS = ", ".join(map(literal, BOOLEANS))
+_TRUE_WORDS = ", ".join(literal(word) for word, value in BOOLEANS.items() if value)
+
+
+def check_names_words(connection: Connection[Any], table: str, column: Column) -> bool:
+    """Whether a CHECK on this column alone names a word such as 't'."""
+    row = connection.execute(_DEFINITION, (table,)).fetchone()
+    if row is None:  # a view or a virtual table
+        return False
+
+    for check, _ in Definition.parse(table, row[0]).clauses("CHECK"):
+        names = {token.name for token in check.references}
+        strings = {token.name for token in check.body if token.kind == "string"}
+        if names == {fold(column.name)} and not strings.isdisjoint(BOOLEANS):
+            return True
+    return False
+
+
+def stored_words(connection: Connection[Any], table: str, column: Column) -> list[str]:
+    """Return a note with the repair if the column already holds a word such as 't'."""
+    name = quoted(column.name)
+    word = f"lower(trim({name}))"
+    where = f"WHERE {word} IN ({_WORDS})"
+    if not connection.execute(f"SELECT 1 FROM {quoted(table)} {where} LIMIT 1").fetchall():
+        return []
+    return [
+        f"column {column.name} already holds true or false as words, but the new rows get 1 and 0,"
+        " so a comparison finds only some rows; unless your program needs the words, convert them"
+        f" with: UPDATE {quoted(table)} SET {name} = {word} IN ({_TRUE_WORDS}) {where}"
+    ]
