@@ -10,12 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.dialects import postgresql
 
 from benchmarks.contestants import BUILT, PSYCOPG, installed
 from benchmarks.emulation import LOCAL, Emulation
 from benchmarks.postgres import Postgres
 from tests.support.allocations import allocates_less_than
-from tests.support.generic_types import COLUMNS, Base, fill, things
+from tests.support.generic_types import COLUMNS, KEY, Base, Document, fill, things
 from tests.support.reader import blocks
 
 pytestmark = pytest.mark.release
@@ -79,6 +80,7 @@ def move(old, single, database, monkeypatch):
 
 
 def test_each_type_arrives_unchanged(old, new, move, capsys):
+    old.exec_driver_sql("CREATE TABLE alembic_version (version_num text)")
     move()
     assert capsys.readouterr().out == SCRIPT.output
 
@@ -128,6 +130,51 @@ def test_failed_copy_stores_nothing(old, new, move):
     assert sa.inspect(new).get_table_names() == []
 
 
+def test_null_stays_null_with_variants_and_decorators(old, new, move):
+    class Nested(sa.TypeDecorator):
+        impl = Document
+        cache_ok = True
+
+    tags = postgresql.ARRAY(sa.Text).with_variant(sa.JSON, "dqlite")
+    table = sa.Table("t", sa.MetaData(), sa.Column("tags", tags), sa.Column("body", Nested))
+    table.create(old)
+    old.exec_driver_sql("INSERT INTO t VALUES (NULL, NULL), ('{a}', 'null')")
+    move(table.metadata)
+    assert new.exec_driver_sql("SELECT * FROM t").all() == [(None, None), ('["a"]', "null")]
+
+
+def test_copy_without_models_fails_and_names_the_tables(move, capsys):
+    with pytest.raises(SystemExit, match="import the modules"):
+        move(sa.MetaData())
+    assert "things: NOT COPIED" in capsys.readouterr().out
+
+
+def test_used_target_is_refused_and_unchanged(new, move):
+    new.exec_driver_sql("""CREATE TABLE keyless AS SELECT 'later' AS "Log Line" """)
+    new.commit()
+    with pytest.raises(SystemExit, match="already has rows in keyless"):
+        move()
+    assert sa.inspect(new).get_table_names() == ["keyless"]
+    assert new.exec_driver_sql("SELECT * FROM keyless").all() == [("later",)]
+
+
+def test_inet_and_uuid_arrive_as_strings(old, new, move):
+    old.exec_driver_sql(f"CREATE TABLE t AS SELECT inet '127.0.0.1' AS ip, uuid '{KEY}' AS id")
+    columns = sa.Column("ip", sa.String), sa.Column("id", sa.Uuid(as_uuid=False))
+    table = sa.Table("t", sa.MetaData(), *columns)
+    move(table.metadata)
+    assert new.execute(table.select()).all() == [("127.0.0.1", str(KEY))]
+
+
+def test_table_without_rowid_is_compared_in_the_same_order(old, new, move):
+    old.exec_driver_sql("CREATE TYPE letter AS ENUM ('a', 'B')")
+    old.exec_driver_sql("CREATE TABLE t AS SELECT unnest(enum_range(NULL::letter)) AS name")
+    name = sa.Column("name", sa.Enum("a", "B"), primary_key=True)
+    table = sa.Table("t", sa.MetaData(), name, dqlite_with_rowid=False)
+    move(table.metadata)
+    assert new.scalars(table.select()).all() == ["B", "a"]
+
+
 def test_row_without_its_parent_is_reported(old, move):
     old.exec_driver_sql("ALTER TABLE things DROP CONSTRAINT things_parent_fkey")
     old.execute(things.insert(), {"id": 4, "parent": 5})
@@ -141,6 +188,7 @@ def test_row_without_its_parent_is_reported(old, move):
     [
         (sa.Numeric(20, 2), "123456789012345678.91"),
         (sa.Numeric, "0.123456789012"),
+        (sa.Numeric, "12345678.91"),
         (sa.Float, "NaN"),
         (sa.Time(timezone=True), "13:00-08"),
         (sa.JSON(none_as_null=True), "null"),
