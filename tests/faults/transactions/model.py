@@ -88,8 +88,9 @@ class _Comparison:
             await self._follow_limit(sql)
         else:
             expected = await _error_of(lite, method, *arguments)
-            goes_back = self._has_lost_work and "no such savepoint" in str(expected)
-            if goes_back and "no such savepoint" not in str(error):
+            # After a bad parameter, some versions of sqlite3 repeat the message before it.
+            goes_back = sql in CONTROL and "no such savepoint" in str(expected)
+            if goes_back and self._has_lost_work and "no such savepoint" not in str(error):
                 assert REFUSAL in str(error) or (error is None and sql.startswith("ROLLBACK"))
                 await self._roll_back()
             else:
