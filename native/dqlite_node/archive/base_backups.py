@@ -358,14 +358,23 @@ def _remove_from_main_line(archive: Objects, generations: list[Generation], unti
 
         base = _last_base(kept, until)
         if (base or kept.has_whole_log) and not kept.is_superseded:
-            # Of a generation that an earlier release has removed, the merged segments are left.
-            numbers = {*archive.generation_folders(), *(each.number for each in generations)}
-            for number in sorted(each for each in numbers if each < kept.number):
-                _remove_generation(Generation(archive, number))
+            _remove_generations_before(kept, generations)
             _remove_terms(kept)
             if base and not _has_expired(kept, base):
                 _remove_before(archive, kept.number, base)
             return
+
+
+def _remove_generations_before(kept: Generation, generations: list[Generation]) -> None:
+    archive = kept.contents
+    # Of a generation that an earlier release has removed, the merged segments are left.
+    folders = archive.unexpired_folders(generations[0].number)
+    numbers = {*folders, *(each.number for each in generations)}
+    older = sorted(each for each in numbers if each < kept.number)
+    if older:  # only now, and last, look for remains in the folders that may be slow to list
+        older += [each for each in archive.generation_folders() if each < older[0]]
+    for number in older:
+        _remove_generation(Generation(archive, number))
 
 
 def _count_begun(generations: list[Generation], until: float) -> int:

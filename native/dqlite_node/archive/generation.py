@@ -7,14 +7,17 @@ end of the log: `segments` raises it.
 from __future__ import annotations
 
 import json
+import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, partial
+from itertools import islice
 from typing import NamedTuple
 
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node.archive.objects import (
     BASE_KEYS,
+    MAX_READS_BY_NAME,
     BaseBackup,
     Checksums,
     Objects,
@@ -306,9 +309,12 @@ class Generation:
         """Yield each entry once, whichever segments have it, and whichever vanish meanwhile."""
         last = 0  # the last entry that was yielded
         failures: list[FileDamaged] = []  # since then
+        follows_newest_base = after >= (self.newest_base or EMPTY).index
         while True:
+            # Other restores list the merged ranges in any case, for their checksums.
+            is_sparse = follows_newest_base and self.unmerged_checksums > 0 and not self.damage
             try:
-                for segment in self._listed_segments(max(after, last)):
+                for segment in self._listed_segments(max(after, last), is_sparse=is_sparse):
                     new = [each for each in segment.transactions if each.entry > last]
                     if new:
                         last = segment.last
@@ -322,12 +328,25 @@ class Generation:
                 failures.append(error)
                 self._listed.pop("segments", None)
 
-    def _listed_segments(self, after: int) -> Iterator[PackedSegment]:
+    def _listed_segments(self, after: int, *, is_sparse: bool) -> Iterator[PackedSegment]:
+        """`is_sparse`: read the large segments between merged ones by name, without a listing."""
         last = after
         following = after + 1
-        names = self.segment_names(following)
+        if is_sparse:
+            names = self.contents.sparse_segment_names(self.number, following)
+        else:
+            names = self.segment_names(following)
+
         contents = prefetch(self.get, names)
         for name in names:
+            if is_sparse:
+                for segment in islice(self._unlisted(last + 1, index_of(name)), MAX_READS_BY_NAME):
+                    last = segment.last
+                    yield segment
+                if index_of(name) > last + 1:  # they are many, or overlap, or one is missing
+                    yield from self._listed_segments(last, is_sparse=False)
+                    return
+
             if index_of(name) > last + 1:
                 raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
 
@@ -349,15 +368,16 @@ class Generation:
                 return error
         return self.contents.missing(segment_name(self.number, first), f"therefore lacks {what}")
 
-    def _unlisted(self, first: int) -> Iterator[PackedSegment]:
-        """Read the segments from entry `first` on by their names; some stores list them late."""
-        while True:
+    def _unlisted(self, first: int, end: float = math.inf) -> Iterator[PackedSegment]:
+        """Read the segments from entry `first` up to `end` by name; some stores list them late."""
+        while first < end:
             name = segment_name(self.number, first)
             content = self.contents.find(name)
             if content is None:
                 return
 
             segment = decode_segment(name, content)
+            self.intact.add(name)
             first = segment.last + 1
             yield segment
 

@@ -33,6 +33,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import astuple, dataclass
+from itertools import dropwhile
 from os import PathLike
 from typing import Any, NamedTuple
 
@@ -45,6 +46,7 @@ PREFETCH_COUNT = 16  #: objects that are fetched concurrently, if they are small
 PREFETCH_BYTES = 1 << 24  #: bytes of them
 SEARCH_WINDOW = 1000  #: a search for an entry's segment first lists this many entries back
 SEARCH_GROWTH = 8
+MAX_READS_BY_NAME = 64  #: requests that are made to avoid a listing of merged ranges
 MAIN = "branch-0"  #: the name of an archive without its branches
 SECURED = "cluster.secured"
 #: The stored key of each field of `BaseBackup`, in the order of the fields.
@@ -285,14 +287,28 @@ class Objects:
         """
         numbers = set(map(index_of, self.names("generation/")))
         kinds = ("base", "log", "checksums")  # the fastest listing first
-        for each in set(self.generation_folders()) - numbers:
+        for each in set(self.unexpired_folders(min(numbers, default=0))) - numbers:
             if any(self.names(f"{each:06}/{kind}/", "", 1) for kind in kinds):
                 numbers.add(each)
         return sorted(numbers)
 
     def generation_folders(self) -> list[int]:
-        """Return the numbers of the generations of which any object exists."""
+        """Return the numbers of the generations of which any object or delete marker exists."""
         return [*map(int, filter(_GENERATION.fullmatch, self.store.folders()))]
+
+    def unexpired_folders(self, oldest: int) -> list[int]:
+        """Like `generation_folders`, without the expired ones before the generation `oldest`.
+
+        A store may go on naming those, and a listing of their `log/` would pass all delete markers.
+        """
+
+        def has_expired(number: int) -> bool:
+            kinds = ("base", "merged", "term")
+            if number >= oldest or any(self.names(f"{number:06}/{e}/", "", 1) for e in kinds):
+                return False
+            return self.store.read(segment_name(number, 1)) is None
+
+        return list(dropwhile(has_expired, self.generation_folders()))
 
     def segment_names(
         self, generation: int, index: int, limit: int | None = None, damaged: Container[str] = ()
@@ -304,6 +320,18 @@ class Objects:
         """
         # In this order: a segment that is gone by now has been merged before.
         unmerged = self._unmerged_names(generation, index, limit, damaged)
+        return self._with_merged(generation, index, unmerged, damaged)[:limit]
+
+    def sparse_segment_names(self, generation: int, index: int) -> list[str]:
+        """Like `segment_names`, but leave out the later segments that precede a merged one."""
+        first = self._unmerged_names(generation, index, 1, ())
+        newest = self._unmerged_names(generation, self.after_merged(generation, index), None, ())
+        return self._with_merged(generation, index, sorted({*first, *newest}), ())
+
+    def _with_merged(
+        self, generation: int, index: int, unmerged: list[str], damaged: Container[str]
+    ) -> list[str]:
+        """Add the merged segments from entry `index` on, in place of those that they replace."""
         earliest = index_of(unmerged[0]) if unmerged and index_of(unmerged[0]) <= index else 0
         merged = [each for each in self.merged_names(generation, earliest) if each not in damaged]
 
@@ -315,7 +343,7 @@ class Objects:
                 merged_until = last_of(name)
             elif not is_merged(name) and index_of(name) > merged_until:
                 names.append(name)
-        return from_entry(names, index)[:limit]
+        return from_entry(names, index)
 
     def _unmerged_names(
         self, generation: int, index: int, limit: int | None, damaged: Container[str]
@@ -326,17 +354,28 @@ class Objects:
         while True:
             start = max(index - back, 0)
             merged_until = 0
-            for name in self.merged_names(generation, start):
+            merged = self.merged_names(generation, start)
+            for name in merged:
                 if name not in damaged and index_of(name) <= max(index, merged_until + 1):
                     merged_until = last_of(name)
             if limit == 1 and merged_until >= max(index, 1):
                 return []
+
+            precedes_merged = bool(merged) and index < index_of(merged[-1])
+            if limit == 1 and precedes_merged and (near := self._name_near(generation, index)):
+                return [near]
 
             count = None if limit is None else back + limit
             names = self.names(prefix, segment_name(generation, merged_until or start), count)
             if merged_until or not start or (names and index_of(names[0]) <= index):
                 return from_entry(names, index)[:limit]
             back *= SEARCH_GROWTH
+
+    def _name_near(self, generation: int, index: int) -> str:
+        """Return the unmerged segment that begins at entry `index` or shortly before it, or ""."""
+        entries = range(index, 0, -1)[:MAX_READS_BY_NAME]
+        names = (segment_name(generation, each) for each in entries)
+        return next((each for each in names if self.store.read(each) is not None), "")
 
     def merged_names(self, generation: int, index: int = 0, limit: int | None = None) -> list[str]:
         """Return the names of the merged segments that have entry `index` or a later one."""

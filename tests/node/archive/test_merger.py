@@ -25,7 +25,7 @@ from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Tick, jumps_in
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
-from tests.node.archive.made_up import FIRST_STAMP, Pages, check, restored, store_base
+from tests.node.archive.made_up import FIRST_STAMP, Pages, check, follow, restored, store_base
 from tests.node.archive.test_damage import refusals, write
 from tests.support.allocations import allocates_less_than
 from tests.support.killed import Killed
@@ -603,6 +603,86 @@ def test_large_first_segment_needs_no_listing_and_expires(archive, log, new_writ
         assert restored(archive, NEWEST) == log.files
     remove_older(archive, since / 1e6)
     assert segment_name(1, 1) not in objects(archive)
+
+
+@pytest.fixture
+def large_segments(archive, log, writer, monkeypatch):
+    """The names of three among merged ones. The first has the entries around the only base."""
+    monkeypatch.setattr(merger_module, "MAX_SMALL", 2000)
+    names = [segment_name(1, writer._position.next)]
+    log.commit("app", 90)
+    follow(writer._checkpointer.base, log)
+    write(log, writer, 1 + GROUP)
+    store_base(log, writer, follows=False)
+    for small_count in (0, 2 * GROUP + KEPT):
+        names.append(segment_name(1, writer._position.next))
+        log.commit("app", 90)
+        write(log, writer, 1 + small_count)
+    merge(archive)
+    assert objects(archive, "log")[:3] == names
+    return names
+
+
+@pytest.mark.usefixtures("large_segments")
+def test_large_segments_between_merged_ones_need_no_listing(archive, log, writer, monkeypatch):
+    remove_older(archive, log.stamp / 1e6)
+    forbid_listing_merged_ranges(archive, monkeypatch)
+    assert Generation(archive, 1).can_restore(writer._position)
+    remove_older(archive, log.stamp / 1e6)
+    assert restored(archive, NEWEST) == log.files
+
+
+@pytest.mark.usefixtures("large_segments")
+def test_many_large_segments_are_listed(archive, log, monkeypatch):
+    for module in ("objects", "generation"):
+        monkeypatch.setattr(f"dqlite_node.archive.{module}.MAX_READS_BY_NAME", 1)
+    assert restored(archive, NEWEST) == log.files
+
+
+def test_loss_of_a_large_segment_between_merged_ones_is_found(archive, large_segments):
+    name = large_segments[1]
+    damage(archive, name)
+    with pytest.raises(FileDamaged, match=name):
+        restored(archive, NEWEST)
+    archive.store.remove([name])
+    with pytest.raises(FileDamaged, match=f"{name} is missing"):
+        restored(archive, NEWEST)
+
+
+def begin_generation(number, log, writer):
+    writer._position = writer._begin(writer._archive, number, writer._own_end(), log.stamp)
+    write(log, writer)
+
+
+def test_folder_of_an_expired_generation_is_not_listed(
+    archive, log, writer, new_writer, monkeypatch
+):
+    """MinIO names a folder that has only delete markers."""
+    begin_generation(2, log, writer)
+    remove_older(archive, log.stamp / 1e6)
+    real = FolderStore.names
+
+    def names(store, prefix, after="", limit=None):
+        assert prefix not in ("000001/", "000001/log/", "000001/checksums/")
+        return real(store, prefix, after, limit)
+
+    monkeypatch.setattr(FolderStore, "names", names)
+    monkeypatch.setattr(FolderStore, "folders", lambda _: ["000001", "000002"])
+    write(log, new_writer())
+    remove_older(archive, log.stamp / 1e6)
+    assert restored(archive, NEWEST) == log.files
+
+
+def test_generation_without_records_counts_while_it_can_be_restored(archive, log, writer):
+    begin_generation(2, log, writer)
+    archive.store.remove(["generation/000001", *objects(archive, "term")])
+    assert archive.generations() == [1, 2]
+    archive.store.remove([segment_name(1, 1)])
+    assert archive.generations() == [2]
+
+    begin_generation(3, log, writer)
+    remove_older(archive, log.stamp / 1e6)
+    assert not objects(archive)
 
 
 def test_newest_restore_falls_back_on_the_checksums_of_merged_ranges(archive, log, writer):
