@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from dqlite_dbapi import Client, Options
+from dqlite_dbapi import Options
 from dqlite_dbapi.cli import member_changes
 from dqlite_dbapi.cli.exit_status import Commands
 from dqlite_dbapi.cli.formats import say
@@ -48,8 +48,7 @@ def add(url: Options, member_id: int, address: str, role: str) -> None:
     A member that was started with --cluster joins by itself, and does not need this command. If the
     cluster already has the member, only its role is changed.
     """
-    with Client(url) as client:
-        client.add(member_id, address, member_changes.role(role))
+    member_changes.add(url, member_id, address, role)
     say(f"member {member_id} at {address} is a {role}")
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import click
 
 from dqlite_dbapi import Client, NodeInfo, Options, Role
+from dqlite_dbapi.protocol.health import Health, MemberHealth
 
 ROLES = tuple(role.name.lower() for role in Role)
+SLOW_HEALTH_TIMEOUT = 5.0  #: seconds for the second health check, which distant members need
 
 
 def role(name: str) -> Role:
@@ -14,6 +16,19 @@ def role(name: str) -> Role:
     if name.lower() not in ROLES:
         raise click.BadParameter(f"unknown role {name!r}; use one of {', '.join(ROLES)}")
     return Role[name.upper()]
+
+
+def add(url: Options, member_id: int, address: str, role_name: str) -> None:
+    """Add a member with the role called `role_name`, or give that role to an existing one.
+
+    Raises `ClickException` if the cluster would lose its quorum.
+    """
+    with Client(url) as client:
+        if role(role_name) != Role.VOTER:
+            for node in client.cluster():
+                if (node.id, node.address) == (member_id, address):
+                    _check_quorum_without(client, node, "assign")
+        client.add(member_id, address, role(role_name))
 
 
 def assign(url: Options, member: str, role_name: str, *, force: bool = False) -> NodeInfo:
@@ -47,19 +62,31 @@ def _check_quorum_without(client: Client, node: NodeInfo, command: str) -> None:
     if node.role != Role.VOTER:
         return
     health = client.health()
+    if not health.is_known or health.is_out_of_reach or _missing_for_quorum(health, node):
+        health = client.health(SLOW_HEALTH_TIMEOUT)  # a member may only be far away
     if health.is_out_of_reach:  # this machine cannot tell which members run
         return
 
-    others = [each for each in health.members if each.role == Role.VOTER and each.id != node.id]
-    # A voter that is only behind catches up by itself.
-    down = [each.address for each in others if not each.takes_part and not each.is_behind]
-    if down and len(others) - len(down) <= len(others) // 2:
+    if down := _missing_for_quorum(health, node):
         verb, them = ("is", "that member") if len(down) == 1 else ("are", "those members")
         raise click.ClickException(
             f"without the vote of {node.address}, the cluster would lose its quorum and stop,"
             f" because {', '.join(down)} {verb} not available; start or remove {them} first, or"
             f" use `dqlite-py cluster {command} --force`"
         )
+
+
+def _missing_for_quorum(health: Health, leaving: NodeInfo) -> list[str]:
+    """Return the addresses of the other voters that are down, unless a majority of them runs."""
+    others = [each for each in health.members if each.role == Role.VOTER and each.id != leaving.id]
+    down = [each.address for each in others if not _is_running(each, health.leader)]
+    return down if len(others) - len(down) <= len(others) // 2 else []
+
+
+def _is_running(voter: MemberHealth, leader: str | None) -> bool:
+    """Whether a voter is up, or is catching up with the leader."""
+    follows_leader = leader is not None and voter.follows == leader
+    return voter.takes_part or (voter.is_behind and follows_leader)
 
 
 def transfer(url: Options, member: str | None) -> str:

@@ -193,7 +193,9 @@ def test_a_vote_that_the_quorum_needs_is_not_taken(run, work, monkeypatch):
             ("remove", leader, leader),
             ("assign", leader, alive, "spare"),
         ]
-        for words in slips:
+        with Client(leader) as client:
+            alive_id = next(each.id for each in client.cluster() if each.address == alive)
+        for words in [*slips, ("add", leader, str(alive_id), alive, "--role", "spare")]:
             done = run("cluster", *words)
             assert done.exit_code == exit_status.FAILED
             assert f"{dead} is not available" in done.stderr
@@ -204,7 +206,9 @@ def test_a_vote_that_the_quorum_needs_is_not_taken(run, work, monkeypatch):
                 patch.setattr(Client, name, lambda *change: changes.append(change))
             for words in slips:
                 work("cluster", *words, "--force")
-            patch.setattr(Client, "health", lambda own: replace(health(own), is_out_of_reach=True))
+            patch.setattr(
+                Client, "health", lambda own, *_: replace(health(own), is_out_of_reach=True)
+            )
             work("cluster", *slips[0])
             assert len(changes) == len(slips) + 1
 
@@ -216,6 +220,44 @@ def test_a_vote_that_the_quorum_needs_is_not_taken(run, work, monkeypatch):
         doctor = run("doctor", alive)
         assert doctor.exit_code == exit_status.FAILED
         assert "use three voters" in doctor.stdout
+
+
+@pytest.mark.parametrize(
+    ("at_first", "with_more_time", "is_removed"),
+    [
+        ("behind", "behind", True),
+        ("cut off", "cut off", False),
+        ("silent", "up", True),
+        ("out of reach", "silent", False),
+    ],
+)
+def test_which_voters_count_for_the_quorum(
+    run, url, monkeypatch, at_first, with_more_time, is_removed
+):
+    with Client(url) as client:
+        wait_until(lambda: client.health().voters_reachable == 3)
+        healthy = client.health(10)
+    leaving, other, leader = sorted(healthy.members, key=lambda each: each.is_leader)
+
+    def with_other(**state):
+        changed = replace(other, takes_part=False, **state)
+        return replace(healthy, members=(leaving, changed, leader))
+
+    states = {
+        "up": healthy,
+        "behind": with_other(is_behind=True),
+        "cut off": with_other(is_behind=True, follows=None),
+        "silent": with_other(reachable=False, follows=None),
+        "out of reach": replace(healthy, is_out_of_reach=True),
+    }
+    removed = []
+    monkeypatch.setattr(Client, "remove", lambda _, member_id: removed.append(member_id))
+    monkeypatch.setattr(
+        Client, "health", lambda _, timeout=1: states[with_more_time if timeout > 1 else at_first]
+    )
+    done = run("cluster", "remove", url, leaving.address)
+    assert removed == ([leaving.id] if is_removed else [])
+    assert (f"{other.address} is not available" in done.stderr) != is_removed
 
 
 @pytest.mark.parametrize(
