@@ -21,6 +21,7 @@ from dqlite_dbapi.cluster import (
     WriteLock,
 )
 from dqlite_dbapi.connection import Connection, connect
+from dqlite_dbapi.core.batch.atomic import BatchResult
 from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.errors import (
     AuthenticationError,
@@ -116,6 +117,7 @@ __all__ = [
     "ROWID",
     "STRING",
     "AuthenticationError",
+    "BatchResult",
     "Binary",
     "Busy",
     "BusySnapshot",

@@ -8,6 +8,7 @@ PROTOCOL_VERSION = 1  #: first word that a client sends on a connection
 WORD = 8  #: every field starts on a multiple of this many bytes
 ROWS_DONE = 0xFFFFFFFFFFFFFFFF  #: last word of the last chunk of a result
 ROWS_PART = 0xEEEEEEEEEEEEEEEE  #: last word of a chunk that another one follows
+MAX_BATCH_STATEMENTS = 126  #: a receipt can hold the results of that many
 LARGE_REQUEST = 2**24  #: bytes; a member may have too little memory for a longer one
 MAX_NARROW_PARAMS = 255  #: maximum parameters in a tuple of schema 0
 

@@ -178,6 +178,20 @@ def decode_progress(frame: Frame) -> Progress:
     return Progress(done, changed, failure)
 
 
+def decode_batch(frame: Frame, count: int) -> tuple[Progress, list[Result]]:
+    """Decode the response to a batch of `count` statements. A failure has no results."""
+    if frame.kind != Response.RESULT:
+        return decode_progress(frame), []
+
+    body = frame.body
+    start = _RESULT.size + _PROGRESS.size
+    if len(body) != start + count * _RESULT.size:
+        raise ProtocolViolation(f"a response of {len(body)} bytes to {count} statements")
+    done, changed = _PROGRESS.unpack_from(body, _RESULT.size)
+    results = [Result(*each) for each in _RESULT.iter_unpack(body[start:])]
+    return Progress(done, changed, None), results
+
+
 def _message(raw: bytes | bytearray) -> str:
     return raw.decode("utf-8", "backslashreplace")
 

@@ -92,6 +92,16 @@ def test_each_statement_commit_and_rollback_gets_a_span(run, take, single, datab
     assert spans[3].attributes["db.statement"] == "DELETE FROM t WHERE a = ?"
 
 
+def test_batch_gets_one_span_with_all_statements(run, take):
+    def work(do):
+        do("executescript", "CREATE TABLE t (a)")
+        do("execute_batch", [("INSERT INTO t VALUES (?)", [1]), ("DELETE FROM t", ())])
+
+    run(work)
+    _, span = take()
+    assert span.attributes["db.statement"] == "INSERT INTO t VALUES (?); DELETE FROM t"
+
+
 def test_script_without_statements_gets_one_span(run, take):
     run(lambda do: do("executescript", "/* nothing yet */\n"))
     assert len(take()) == 1

@@ -1,1 +1,1 @@
-"""Runs `executemany` and scripts in few round trips."""
+"""Runs `executemany`, `execute_batch` and scripts in few round trips."""

@@ -53,6 +53,10 @@ const struct receipt *make_receipt(struct connection *c)
 		made.head.type = RESULT;
 		made.head.size = c->run->many.is_running ? sizeof words : 2 * WORD;
 		memcpy(made.answer, words, made.head.size);
+		_Static_assert(sizeof words + sizeof c->run->many.results <= MAX_RECEIPT_ANSWER, "a receipt holds the answer to a batch");
+		size_t results = c->run->many.is_running ? batch_results_size(&c->run->many) : 0;
+		memcpy(made.answer + made.head.size, c->run->many.results, results);
+		made.head.size += (uint32_t)results;
 	} else if (!client->has_sent_rows && buffer__offset(rows) <= MAX_RECEIPT_ANSWER) {
 		size_t size = buffer__offset(rows) - WORD; /* without the header */
 		made.head.type = ROWS;

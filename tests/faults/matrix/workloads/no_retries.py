@@ -61,7 +61,7 @@ class Blocking:
 
     ways = (
         *("execute", "returning", "returning_much", "executemany", "executemany_lazily"),
-        *("script", "atomic_script", "transaction"),
+        *("script", "atomic_script", "transaction", "batch", "batch"),
     )
     _connect: Callable[..., Any] = staticmethod(connect)
 
@@ -125,6 +125,11 @@ class Blocking:
 
     def _atomic_script(self, write: Write) -> None:
         self._wait(self._db.executescript(f"BEGIN; {write.script} COMMIT"))
+
+    def _batch(self, write: Write) -> None:
+        results = self._wait(self._db.execute_batch([(INSERT, row) for row in write.rows]))
+        write.keys = [each.lastrowid for each in results]
+        write.rowcount = sum(each.rowcount for each in results)
 
     def _transaction(self, write: Write) -> None:
         self._wait(self._db.execute("BEGIN"))

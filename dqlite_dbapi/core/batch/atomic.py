@@ -1,0 +1,156 @@
+"""Sends the statements of `execute_batch` as one request, which commits them (protocol.md, 2.6).
+
+The request covers only the usual case. In any other, the connection runs a `transaction()` block.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.core.rows import Parameters
+from dqlite_dbapi.errors import Busy, DataError, Error, ProgrammingError, from_failure
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.sql import Kind, Statement, bind
+from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.wire.constants import LARGE_REQUEST, MAX_BATCH_STATEMENTS
+from dqlite_dbapi.wire.requests import encode_batch
+from dqlite_dbapi.wire.responses import Result, decode_batch
+
+#: A statement, and its values in the order of its slots.
+Write = tuple[Statement, Sequence[object]]
+
+
+class BatchResult(NamedTuple):
+    """The result of one statement of `execute_batch`, as a new cursor would show it."""
+
+    rowcount: int  #: the number of rows that it has changed
+    lastrowid: int | None  #: as for a cursor after INSERT or REPLACE; None after the others
+
+
+def parse_batch(executor: Executor, pairs: Iterable[tuple[str, Parameters]]) -> list[Write]:
+    """Check the program's pairs. Raises `ProgrammingError` for one that a batch cannot have."""
+    items = iter(pairs)
+    if items is pairs and executor.iterators is not None:
+        executor.iterators.use(pairs)
+
+    writes = []
+    for index, pair in enumerate(items):
+        try:
+            writes.append(_parse_pair(pair))
+        except Error as error:
+            name_statement(error, index)
+            raise
+    return writes
+
+
+def _parse_pair(pair: object) -> Write:
+    match pair:
+        case (str() as sql, parameters):
+            statement = lookup(sql)
+        case _:
+            raise ProgrammingError(
+                f"execute_batch() takes pairs of SQL and parameters, which this"
+                f" {type(pair).__name__} is not",
+                hint="write (sql, ()) for a statement without parameters",
+            )
+
+    if statement.kind is not Kind.WRITE or statement.returning:
+        what = "RETURNING" if statement.returning else statement.verb
+        raise ProgrammingError(
+            f"execute_batch() takes only plain INSERT, UPDATE, DELETE and REPLACE, not {what}",
+            hint="use execute() in a transaction() block",
+        )
+    return statement, bind(statement, parameters)
+
+
+def name_statement(error: Error, index: int) -> None:
+    """Add to the hint of `error` which statement has failed; `index` counts from 0."""
+    place = f"statement {index + 1} of the batch"
+    error.hint = f"{place}; {error.hint}" if error.hint else place
+
+
+class BatchRequest:
+    """The request for one batch."""
+
+    def __init__(self, executor: Executor, writes: Sequence[Write]) -> None:
+        self._executor = executor
+        self._writes = writes
+        self._message = b""
+        self._results: list[BatchResult] | None = None
+        self._failed: int | None = None  # the index of the statement that the member has blamed
+
+    def run(self) -> Flow[list[BatchResult] | None]:
+        """Run and commit the batch. Returns None, with nothing sent, if it needs a block."""
+        executor = self._executor
+        if self._is_usual():
+            self._message = executor.call_user_code(self._encode)
+        if not 0 < len(self._message) <= LARGE_REQUEST:
+            return None
+
+        first, _ = self._writes[0]
+        started = time.monotonic()
+        try:
+            if executor.needs_slow_path:
+                yield from executor.limit_transaction()
+            yield from executor.execute(first, (), implicit=False, send=self._send)
+        except Error as error:
+            if self._failed is not None:
+                name_statement(error, self._failed)
+            raise
+        finally:
+            executor.log_if_slow(started, *(statement for statement, _ in self._writes))
+        return self._results
+
+    def _is_usual(self) -> bool:
+        executor = self._executor
+        if executor.transaction.needs_rollback or executor.supervisor is not None:
+            return False
+        # Both of these belong to a transaction that the driver follows.
+        if executor.defers_keys or executor.options.transaction_timeout is not None:
+            return False
+        return 0 < len(self._writes) <= MAX_BATCH_STATEMENTS
+
+    def _encode(self) -> bytes:
+        """Return the message; no bytes if a value cannot be sent, which the block will report."""
+        adapt = self._executor.adapters.adapt_all
+        try:
+            return encode_batch([(each.text, adapt(values)) for each, values in self._writes])
+        except (DataError, ProgrammingError):
+            return b""
+
+    def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
+        """Make one attempt, unless this leader or this session needs a block."""
+        executor = self._executor
+        self._failed = None
+        if not executor.session.has_batch:
+            return
+        if executor.has_lost_writes and any(each.last_write_calls for each, _ in self._writes):
+            return  # see `core.last_rowid_guard`
+
+        if executor.trace is not None:
+            for statement, _ in self._writes:
+                executor.call_user_code(executor.trace, statement.text)
+        yield from executor.exchange_commit(self._exchange, executor.session, self._message)
+
+    def _exchange(self, session: Session, message: bytes) -> Flow[None]:
+        frame = yield from session.request(message)
+        progress, results = decode_batch(frame, len(self._writes))
+        if progress.failure is not None:
+            error = from_failure(*progress.failure, session.address)
+            is_of_statement = not (error.is_disconnect or isinstance(error, Busy))
+            if is_of_statement and progress.done < len(self._writes):
+                self._failed = progress.done
+            raise error
+
+        self._executor.changes += sum(result.rows_affected for result in results)
+        self._results = list(map(_as_cursor, self._writes, results))
+
+
+def _as_cursor(write: Write, result: Result) -> BatchResult:
+    statement, _ = write
+    has_rowid = statement.inserts and (result.rows_affected or result.last_insert_id)
+    return BatchResult(result.rows_affected, result.last_insert_id if has_rowid else None)

@@ -1,0 +1,239 @@
+"""`execute_batch`: several writes, all or none, in one request or else in a block."""
+
+import random
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import date
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_dbapi import DataError, IntegrityError, Interrupted, OperationalError, ProgrammingError
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.constants import MAX_BATCH_STATEMENTS
+from tests.support.waiting import wait_until
+
+SCHEMA = """
+CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE CHECK (v IS NOT 13));
+CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE log (v);
+CREATE TABLE bare (k PRIMARY KEY) WITHOUT ROWID;
+CREATE VIRTUAL TABLE words USING fts5 (v);
+CREATE VIEW entry AS SELECT v FROM log;
+CREATE TRIGGER enter INSTEAD OF INSERT ON entry BEGIN INSERT INTO log VALUES (new.v); END;
+CREATE TRIGGER audit AFTER UPDATE ON t BEGIN INSERT INTO log VALUES (old.v); END;
+CREATE TRIGGER veto BEFORE DELETE ON t WHEN old.v = 7 BEGIN SELECT RAISE(ROLLBACK, 'no'); END;
+"""
+INSERT = "INSERT INTO t (v) VALUES (?)"
+SLOW = """WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < ?)
+INSERT INTO log SELECT max(i) FROM c"""
+
+
+@pytest.fixture
+def db(connect):
+    connection = connect()
+    connection.executescript(SCHEMA)
+    return connection
+
+
+@pytest.fixture
+def stored(connect):
+    other = connect()
+    return lambda: [v for (v,) in other.execute("SELECT v FROM t ORDER BY id").fetchall()]
+
+
+def inserts(*values):
+    return [(INSERT, [each]) for each in values]
+
+
+@pytest.mark.parametrize(
+    ("count", "is_known", "is_block"),
+    [(MAX_BATCH_STATEMENTS, True, False), (MAX_BATCH_STATEMENTS + 1, True, True), (2, False, True)],
+)
+def test_batch_commits_by_a_request_or_a_block(db, stored, monkeypatch, count, is_known, is_block):
+    if not is_known:
+        monkeypatch.setattr(Session, "has_batch", False)
+    sent = []
+    db.set_trace_callback(sent.append)
+    before = db.total_changes
+    values = list(range(100, 100 + count))
+
+    assert db.execute_batch(iter(inserts(*values))) == [(1, n + 1) for n in range(count)]
+    assert (stored(), db.in_transaction, db.total_changes - before) == (values, False, count)
+    assert (sent.count(INSERT), "COMMIT" in sent) == (count, is_block)
+
+
+def test_empty_batch_has_no_results(db):
+    assert db.execute_batch([]) == []
+
+
+def test_batch_in_a_transaction_is_a_savepoint(db, stored):
+    db.execute(INSERT, [1])
+    db.execute_batch(inserts(2))
+    with pytest.raises(IntegrityError):
+        db.execute_batch(inserts(3, 13))
+    assert stored() == []
+    db.commit()
+    assert stored() == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        *((sql, ()) for sql in ("SELECT 1", "COMMIT", "DROP TABLE t", "EXPLAIN DELETE FROM t", "")),
+        ("DELETE FROM t RETURNING id", ()),
+        ("DELETE FROM t; DELETE FROM log", ()),
+        (INSERT, ()),
+        (INSERT, "a"),
+        (INSERT,),
+        "DELETE FROM t",
+    ],
+)
+def test_other_statements_are_refused_before_any_is_sent(connection, pair):
+    sent = []
+    connection.set_trace_callback(sent.append)
+    with pytest.raises(ProgrammingError, match="statement 2 of the batch"):
+        connection.execute_batch([*inserts(1), pair])
+    assert sent == []
+
+
+@pytest.mark.parametrize(("value", "kind"), [(object(), ProgrammingError), (1 << 70, DataError)])
+def test_bad_value_is_named_with_its_statement(db, stored, value, kind):
+    with pytest.raises(kind, match=r"parameter 1 .*statement 2 of the batch"):
+        db.execute_batch(inserts(1, value))
+    assert stored() == []
+
+
+def test_adapters_get_the_values_but_not_the_sql(db, stored):
+    db.register_adapter(str, lambda text: text[::-1])
+    db.execute_batch(inserts("ab", "cd", date(2026, 3, 14)))
+    assert stored() == ["ba", "dc", "2026-03-14"]
+
+
+def test_comments_and_quotes_stay_in_their_text(db, stored):
+    db.execute_batch([(f"{INSERT} -- a", [1]), (f"{INSERT} /* b", [2]), (f"{INSERT};", [3])])
+    with pytest.raises(OperationalError, match="unrecognized token"):
+        db.execute_batch([("INSERT INTO t (v) VALUES ('", ()), ("DELETE FROM t WHERE ')", ())])
+    assert stored() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("mishap", ["request", "answer"])
+def test_lost_batch_is_applied_once_with_its_results(db, stored, driver_connect, proxy, mishap):
+    values = list(range(100, 100 + MAX_BATCH_STATEMENTS))
+    with closing(driver_connect([proxy.address], db.options.database)) as proxied:
+        proxy.trigger, proxy.mishaps = INSERT.encode(), [mishap]
+        results = proxied.execute_batch(inserts(*values))
+    assert not proxy.mishaps
+    assert results == [(1, n + 1) for n in range(len(values))]
+    assert stored() == values
+
+
+def test_batch_cannot_use_the_rowid_of_a_lost_session(db, stored):
+    db.execute_batch(inserts(1))
+    db.executor.session.drop()
+    with pytest.raises(dqlite_dbapi.ConnectionLost, match="not known any more"):
+        db.execute_batch(
+            [("DELETE FROM t", ()), ("INSERT INTO log VALUES (last_insert_rowid())", ())]
+        )
+    assert stored() == [1]
+
+
+def test_cancelled_batch_stores_nothing(db, stored, single):
+    with ThreadPoolExecutor() as threads, dqlite_dbapi.Client(single.addresses) as client:
+        call = threads.submit(db.execute_batch, [*inserts(1), (SLOW, [1 << 60])])
+        wait_until(lambda: "INSERT INTO log" in str(client.inspect()))
+        db.cancel()
+        error = call.exception()
+    assert isinstance(error, Interrupted)
+    assert error.hint.startswith("statement 2 of the batch")
+    assert stored() == []
+
+
+def test_batch_wakes_the_waiters_of_each_table(db, connect):
+    waiter = connect()
+    versions = {name: waiter.wait_for_change(name) for name in ("t", "log")}
+    db.execute_batch([*inserts(1), ("INSERT INTO log VALUES (1)", ()), ("DELETE FROM bare", ())])
+    for name, version in versions.items():
+        assert waiter.wait_for_change(name, after=version, timeout=20) != version
+
+
+def test_slow_query_logs_the_whole_batch(db, connect, caplog):
+    connect(slow_query=1e-9).execute_batch([*inserts(1), ("DELETE FROM log", ())])
+    assert f"{INSERT}; DELETE FROM log" in caplog.text
+
+
+# -- the request, the block and a file
+
+
+def random_write(rng):
+    a, b = rng.randrange(30), rng.randrange(30)
+    conflict = rng.choice(["ABORT", "FAIL", "ROLLBACK", "IGNORE", "REPLACE"])
+    writes = [
+        (INSERT, [rng.choice([a, a + 0.5, f"'{a}; --", bytes(a), None])]),
+        (f"INSERT OR {conflict} INTO t (v) VALUES (?2), (?1)", (a, b)),
+        ("INSERT INTO t (v) VALUES (:a) ON CONFLICT DO UPDATE SET v = -:a", {"a": a}),
+        ("REPLACE INTO t VALUES (@a, $b)", {"a": a, "b": b}),
+        (f"UPDATE OR {conflict} t SET v = v + 1 WHERE id % 7 = ?", [a % 7]),
+        ("DELETE FROM t WHERE v BETWEEN ? AND ?", (a, b)),
+        ("INSERT INTO child VALUES (last_insert_rowid())", ()),
+        ("DELETE FROM child WHERE t NOT IN (SELECT id FROM t)", ()),
+        ("INSERT OR IGNORE INTO bare VALUES (?)", [a]),
+        (f"INSERT INTO {rng.choice(['entry', 'words'] * 3 + ['missing'])} VALUES (?)", [str(a)]),
+    ]
+    return rng.choice(writes)
+
+
+def by_request(db, writes):
+    try:
+        return [(each.rowcount, each.lastrowid or None) for each in db.execute_batch(writes)]
+    except dqlite_dbapi.Error as error:
+        return type(error).__name__, str(error), (error.hint or "").partition(";")[0]
+
+
+def on_file(db, writes):
+    results = []
+    try:
+        with db:
+            for number, (sql, parameters) in enumerate(writes, 1):
+                place = f"statement {number} of the batch"
+                rowid = db.execute(sql, parameters).lastrowid
+                (count,) = db.execute("SELECT changes()").fetchone()
+                is_insert = not sql.startswith(("UPDATE", "DELETE"))
+                results.append((count, rowid if is_insert and rowid else None))
+            place = ""
+    except sqlite3.Error as error:
+        return type(error).__name__, str(error), place
+    return results
+
+
+def all_rows(db):
+    tables = ("t", "child", "log", "bare", "words")
+    return [sorted(db.execute(f"SELECT * FROM {name}").fetchall(), key=repr) for name in tables]
+
+
+@pytest.mark.parametrize(
+    ("seed", "steps"),
+    [*((seed, 10) for seed in range(5)), pytest.param(5, 2_000_000, marks=pytest.mark.slow)],
+)
+def test_request_block_and_file_agree(single, database, tmp_path, seed, steps):
+    rng = random.Random(seed)
+    batches = [[random_write(rng) for _ in range(rng.randint(1, 5))] for _ in range(60)]
+    batches.append([*inserts("first"), *[(SLOW, [steps])] * 3, *inserts("last")])
+
+    def connect(name, **options):
+        return closing(dqlite_dbapi.connect(single.addresses, name, timeout=100, **options))
+
+    with (
+        connect(database) as request,
+        connect(f"{database}_block", transaction_timeout=100) as block,
+        closing(sqlite3.connect(tmp_path / "file.db")) as file,
+    ):
+        file.executescript("PRAGMA foreign_keys = 1; PRAGMA synchronous = 0")
+        for each in (request, block, file):
+            each.executescript(f"{SCHEMA} INSERT INTO t VALUES (1, 7)")
+
+        for writes in batches:
+            expected = on_file(file, writes)
+            assert by_request(request, writes) == by_request(block, writes) == expected, writes
+            assert all_rows(request) == all_rows(block) == all_rows(file), writes
