@@ -30,6 +30,7 @@ from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
 from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.util.argument_defaults import DefaultText, is_given
+from dqlite_dbapi.wire.requests import BEGIN_FLAG, CONCURRENT_FLAG, UNORDERED_FLAG
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken
@@ -61,6 +62,13 @@ RETRIED_BEGIN = {
 UNORDERED_BEGIN = {
     text: lookup(text.removesuffix(" TRANSACTION") + " /*unordered*/ TRANSACTION")
     for text in (*RETRIED_BEGIN, *(begin.text for begin in RETRIED_BEGIN.values()))
+}
+_CONCURRENT = BEGIN_BY_MODE["concurrent"].text
+#: For the text of a BEGIN that a request can carry: the flags that replace it.
+FLAGS_BY_BEGIN = {
+    BEGIN_BY_MODE["deferred"].text: BEGIN_FLAG,
+    _CONCURRENT: BEGIN_FLAG | CONCURRENT_FLAG,
+    UNORDERED_BEGIN[_CONCURRENT].text: BEGIN_FLAG | CONCURRENT_FLAG | UNORDERED_FLAG,
 }
 #: The default of the argument `begin`.
 DEFAULT_BEGIN = DefaultText("immediate")

@@ -222,7 +222,11 @@ def test_concurrent_create_if_not_exists_and_insert_all_succeed(connect):
     assert rows(connect(), "SELECT count(*) FROM t") == [40]
 
 
-def test_implicit_begin_needs_no_extra_request(connection, other, monkeypatch):
+@pytest.mark.parametrize(
+    "options", [{}, {"begin": "concurrent"}, {"begin": "concurrent", "ordered_keys": False}]
+)
+def test_implicit_begin_needs_no_extra_request(connect, other, monkeypatch, options):
+    connection = connect(**options)
     session, sent = connection.executor.session, []
     call = type(session).call
 
@@ -240,6 +244,21 @@ def test_implicit_begin_needs_no_extra_request(connection, other, monkeypatch):
             connection.execute(sql)
         connection.commit()
         assert sent.count(session) == requests, script
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_a_concurrent_first_write_lets_other_writers_in(connect, other, has_flag, size):
+    connection = connect(begin="concurrent")
+    session = connection.executor.session
+    if not has_flag:  # as with a member of 0.5.0
+        session.description = session.description.replace("concurrent_flag", "unknown")
+
+    connection.execute("INSERT INTO t VALUES (?)", [bytes(size)])
+    other.execute("INSERT INTO t VALUES ('')")
+    assert rows(other) == [""]
+    connection.commit()
+    assert rows(other, "SELECT length(a) FROM t ORDER BY 1") == [0, size]
 
 
 @pytest.mark.parametrize("has_begin_flag", [True, False])

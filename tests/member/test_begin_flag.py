@@ -4,9 +4,17 @@ from __future__ import annotations
 
 import pytest
 
+from dqlite_dbapi.core.transaction import FLAGS_BY_BEGIN
 from dqlite_dbapi.errors import ConnectionLost
-from dqlite_dbapi.wire.constants import Request
-from dqlite_dbapi.wire.requests import encode, with_begin, with_serial
+from dqlite_dbapi.wire.constants import Request, Response
+from dqlite_dbapi.wire.requests import (
+    BEGIN_FLAG,
+    CONCURRENT_FLAG,
+    UNORDERED_FLAG,
+    encode,
+    with_begin,
+    with_serial,
+)
 from tests.support.raw import Refused
 
 pytestmark = pytest.mark.sanitizer
@@ -40,14 +48,21 @@ def effect_of(client, message):
     return *seen, True
 
 
+@pytest.mark.parametrize("begin", FLAGS_BY_BEGIN)
 @pytest.mark.parametrize("name", REQUESTS)
-def test_begin_flag_has_the_same_effect_as_a_separate_begin(raw, connect, name):
+def test_begin_flag_has_the_same_effect_as_a_separate_begin(raw, connect, name, begin):
     separate = connect()
-    separate.execute("BEGIN")
+    separate.execute(begin)
     expected = effect_of(separate, REQUESTS[name])
 
-    assert effect_of(connect(), with_begin(REQUESTS[name])) == expected
+    assert effect_of(connect(), with_begin(REQUESTS[name], FLAGS_BY_BEGIN[begin])) == expected
     assert raw.query("SELECT id FROM t") == [(1,)]
+
+
+@pytest.mark.parametrize("flags", [CONCURRENT_FLAG, UNORDERED_FLAG, BEGIN_FLAG | UNORDERED_FLAG])
+def test_a_flag_is_refused_without_the_one_that_it_refines(raw, flags):
+    kind, _, rows, _ = effect_of(raw, with_begin(REQUESTS["write"], flags))
+    assert (kind, rows) == (Response.FAILURE, [(1,)])
 
 
 def test_the_flag_within_a_transaction_closes_the_connection(raw, connect):

@@ -10,7 +10,12 @@ struct cursor;
 enum { OPEN = 3, EXEC_SQL = 8, QUERY_SQL = 9, INTERRUPT = 10, DUMP = 15 };
 enum { READ = 200, EXEC_MANY = 201, LONG_READ = 202, LOCK = 203, LINEARIZABLE_QUERY = 204, ENROL = 205, OUTCOME = 206, WAIT = 207 };
 
-enum { BEGIN_FLAG = 0x80 }; /* in the schema of a request: BEGIN runs first */
+/* In the schema of a request (protocol.md, 2.12). */
+enum {
+	BEGIN_FLAG = 0x80,      /* BEGIN runs first */
+	CONCURRENT_FLAG = 0x40, /* that transaction is concurrent */
+	UNORDERED_FLAG = 0x20,  /* and its keys need not be in the order of commits */
+};
 
 /* Types of responses. */
 enum { FAILURE = 0, RESULT = 6, ROWS = 7, FILES = 9 };
