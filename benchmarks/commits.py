@@ -15,7 +15,12 @@ _ROWS = (
     ("orders, INSERT and commit, 16 clients", "orders-16", ("local",)),
     ("orders, autocommit, 16 clients", "orders-autocommit", ("flush", "volume")),
     ("a plain table, INSERT and commit, 16 clients", "plain", ("flush",)),
+    ("a plain table, `begin=concurrent`, 16 clients", "plain-concurrent", ("flush",)),
     ("the job queue, 8 workers", "queue", ("flush",)),
+    ("the job queue, UPDATE ... RETURNING in autocommit", "queue-autocommit", ("flush",)),
+    ("a sale, four writes and commit, 16 clients", "sale", ("flush",)),
+    ("a sale, `begin=concurrent&ordered_keys=false`", "sale-concurrent", ("flush",)),
+    ("a sale, `execute_batch` or psycopg's pipeline", "sale-batch", ("flush",)),
     ("TechEmpower: 20 updates", "techempower-updates", ("flush",)),
 )
 #: By their keys for `--case`.

@@ -17,6 +17,7 @@ from benchmarks.workloads import (
     orders,
     pgbench,
     plain,
+    sales,
     sysbench,
     techempower,
     tpcc,
@@ -40,11 +41,13 @@ class Workload(NamedTuple):
     tasks: int = 0
     autocommit: bool = False
     tries_concurrent: bool = False  #: it also runs with `begin=concurrent`
+    options: str = ""  #: the query of dqlite's URL
 
 
 _pooled = partial(Workload, warm_up=160, tasks=32, autocommit=True)
 _reads = partial(_pooled, commits=0)
 _inserts = partial(Workload, warm_up=10, processes=16)
+_queue = partial(Workload, jobs, warm_up=8, commits=2, processes=8)
 
 WORKLOADS = {
     "techempower-single": _reads(techempower, techempower.single),
@@ -54,11 +57,16 @@ WORKLOADS = {
     "pgbench-wide": _reads(pgbench, pgbench.wide),
     "pgbench-blobs": _reads(pgbench, pgbench.blobs),
     "pgbench-batch": _pooled(pgbench, pgbench.batch, warm_up=32),
-    "queue": Workload(jobs, jobs.worker, warm_up=8, commits=2, processes=8),
+    "queue": _queue(jobs.worker),
+    "queue-autocommit": _queue(partial(jobs.worker, autocommit=True)),
     "sysbench": Workload(sysbench, sysbench.read_write, warm_up=80, tasks=8, tries_concurrent=True),
     "tpcc": Workload(tpcc_tables, tpcc.Terminal, warm_up=46, processes=8, tries_concurrent=True),
     "orders-1": _inserts(orders, partial(Inserter, orders), processes=1),
     "orders-16": _inserts(orders, partial(Inserter, orders)),
     "orders-autocommit": _inserts(orders, partial(Inserter, orders, autocommit=True)),
     "plain": _inserts(plain, partial(Inserter, plain)),
+    "plain-concurrent": _inserts(plain, partial(Inserter, plain), options="begin=concurrent"),
+    "sale": _inserts(sales, sales.Seller),
+    "sale-concurrent": _inserts(sales, sales.Seller, options="begin=concurrent&ordered_keys=false"),
+    "sale-batch": _inserts(sales, partial(sales.Seller, batches=True)),
 }

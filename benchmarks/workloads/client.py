@@ -115,6 +115,8 @@ def main(kind: str, addresses: str, database: str) -> None:
     workload = WORKLOADS[os.environ["WORKLOAD"]]
     number = int(os.environ["PROCESS"])
     url = URLS[kind].format(server, database)
+    if workload.options and kind == "driver":
+        url += f"?{workload.options}"
     target = Database(url, int(os.environ["ORDERS"]))
     with closing(Client(workload, target, number, uvloop.new_event_loop())) as client:
         serve(client)

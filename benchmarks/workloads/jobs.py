@@ -23,8 +23,8 @@ def audit(database: Database) -> dict[str, int]:
     return {"jobs": done}
 
 
-def worker(database: Database, number: int) -> Callable[[], None]:
+def worker(database: Database, number: int, *, autocommit: bool = False) -> Callable[[], None]:
     """Return a worker. The clients of other workloads start much faster without SQLAlchemy."""
-    from benchmarks.workloads.job_worker import Worker
+    from benchmarks.workloads.job_worker import AutocommitWorker, Worker
 
-    return Worker(database, number)
+    return (AutocommitWorker if autocommit else Worker)(database, number)

@@ -28,7 +28,7 @@ def is_concurrent():
 @pytest.fixture
 def client(key, url, is_concurrent):
     workload = WORKLOADS[key]
-    option = "?begin=concurrent" if is_concurrent else ""
+    option = "?begin=concurrent" if is_concurrent else f"?{workload.options}"
     with (
         closing(asyncio.new_event_loop()) as loop,
         closing(Client(workload, Database(url + option, orders=100), 0, loop)) as made,
@@ -52,6 +52,8 @@ def test_workload_stores_exactly_the_operations_that_it_confirmed(client):
         ("techempower-updates", "UPDATE world SET number = 8 WHERE id = 7", "their numbers"),
         ("sysbench", "DELETE FROM sbtest WHERE id = 7", "no row is missing"),
         ("queue", "UPDATE job SET state = 'done', runs = 2 WHERE id = 7", "has run once"),
+        ("sale", "INSERT INTO sale DEFAULT VALUES", "two lines"),
+        ("sale", "UPDATE stock SET amount = 0 WHERE id = 7", "one item"),
         ("tpcc", "UPDATE warehouse SET ytd = 0; UPDATE district SET ytd = 1", "1, 8, 9$"),
         ("tpcc", "DELETE FROM new_order WHERE o IN (99, 150)", "2, 3, 5, 11$"),
         ("tpcc", "UPDATE order_line SET delivered = 'now' WHERE o = 99", "7, 10, 12$"),
