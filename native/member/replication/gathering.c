@@ -46,10 +46,7 @@ static bool expects_more(const struct line *line, const struct connection *c)
 	if (line->keeper != NULL || batch->pages + pages_per_commit > MAX_PAGES) {
 		return false;
 	}
-	if (now_ms() < line->store->gathers_from) {
-		return false;
-	}
-	if (atomic_load(&line->store->concurrent) > 0) { /* their statements queue without being about to commit */
+	if (now_ms() < line->store->gathers_from) { /* writers that read the last commit would only get it later */
 		return false;
 	}
 	return has_waiters(c, batch->commits + SPARE_WAITERS);
