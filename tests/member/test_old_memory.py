@@ -27,7 +27,7 @@ from tests.support.logins import OLD
 from tests.support.logs import BARRIER
 from tests.support.padding import Reader
 from tests.support.ports import reserve_port
-from tests.support.raft import APPEND_ENTRIES, CONNECT, connect_as, message, words
+from tests.support.raft import APPEND_DELTA, APPEND_ENTRIES, CONNECT, connect_as, message, words
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,8 @@ FREED, FRESH = b"\xe7", b"\x18"  #: glibc fills fresh memory with the complement
 RUN = 6  #: equal bytes; a checksum or a random id does not have so many
 PERTURB = f"GLIBC_TUNABLES=glibc.malloc.perturb={FREED[0]}:glibc.malloc.tcache_count=0"
 FILLED = ("env", PERTURB, "PYTHONMALLOC=malloc")
-RAFT_MESSAGES = {1, 2, 3, 4, 6}  #: all but InstallSnapshot: our members copy files instead
+#: All but InstallSnapshot: our members copy files instead.
+RAFT_MESSAGES = {1, 2, 3, 4, 6, APPEND_DELTA}
 
 
 def address_of(port):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dqlite_dbapi.wire.constants import Response, ValueType
 from dqlite_dbapi.wire.log import CHANGE, VERSION_SIZE, batches_end
 from dqlite_dbapi.wire.message_layout import RESPONSES
-from tests.support.raft import APPEND_ENTRIES
+from tests.support.raft import APPEND_DELTA, APPEND_ENTRIES
 
 WORD = 8
 
@@ -49,7 +49,7 @@ class Reader:
                 kind = self._number()
                 size = self._number()
                 kinds.add(kind)
-                if kind == APPEND_ENTRIES:
+                if kind in (APPEND_ENTRIES, APPEND_DELTA):
                     self._take(4 * WORD)
                     self._batch(gap=WORD)
                 else:

@@ -14,6 +14,7 @@ from dqlite_dbapi.wire.requests import HANDSHAKE, HEADER
 CONNECT = 11  #: the request after which a connection carries Raft's messages
 APPEND_ENTRIES = 1
 APPEND_ENTRIES_RESULT = 2
+APPEND_DELTA = 0x4003
 #: Of a member that knows neither a leader nor other members.
 _EMPTY_ANSWERS = {
     Request.LEADER: HEADER.pack(2, Response.SERVER, 0, 0) + bytes(16),

@@ -19,6 +19,10 @@ class Recorder(FakeServer):
         self.streams: list[bytearray] = []
         self.accepts = True  #: if False, new connections are closed; the open ones go on
 
+    def alter(self, data: bytes) -> bytes:
+        """Return what to pass on; a subclass may damage it."""
+        return data
+
     def _forward(self, client: socket.socket) -> None:
         if self.accepts:
             with socket.create_connection(split_address(self.target)) as member:
@@ -33,6 +37,6 @@ class Recorder(FakeServer):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(65536):
                 stream += data
-                sink.sendall(data)
+                sink.sendall(self.alter(data))
         with suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)

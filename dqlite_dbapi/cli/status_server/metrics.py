@@ -31,6 +31,12 @@ _CACHE_COUNTS = {
     "misses": "Pages read from a file.",
     "loop_waits": "How often Raft's event loop has waited for a page.",
 }
+_REPLICATION_COUNTS = {
+    "sent_bytes": "Log entries and heartbeats sent to followers.",
+    "sent_deltas": "Entries of which a follower was sent only the changed blocks.",
+    "rebuilds": "Entries rebuilt from a leader's deltas.",
+    "failed_rebuilds": "Deltas that the leader had to send again as whole entries.",
+}
 
 
 class HealthGauges(Collector):
@@ -59,6 +65,7 @@ class HealthGauges(Collector):
             yield from self._archive(self.health)
             yield from _clients(self.health)
             yield from _caches(self.health)
+            yield from _replication(self.health)
             yield from _commits(self.health)
             yield from _concurrency(self.health)
             quorum = "1 when the cluster has a leader and a quorum."
@@ -161,6 +168,15 @@ def _caches(health: Health) -> Iterator[Metric]:
                 if member.cache is not None:
                     metric.add_metric([member.address], getattr(member.cache, name))
             yield metric
+
+
+def _replication(health: Health) -> Iterator[Metric]:
+    for name, text in _REPLICATION_COUNTS.items():
+        metric = CounterMetricFamily(f"dqlite_replication_{name}", text, labels=["node"])
+        for member in health.members:
+            if member.replication is not None:
+                metric.add_metric([member.address], getattr(member.replication, name))
+        yield metric
 
 
 def _commits(health: Health) -> Iterator[Metric]:

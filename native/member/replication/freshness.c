@@ -32,6 +32,7 @@
 
 enum {
 	FEATURES = 8,          /* bits of the word that libdqlite may use */
+	WINDOW_SHIFT = 5,      /* in an answer with a mark, the highest three of them have the window for deltas */
 	MOST_MEMBERS = 64,
 	OLDEST = 24 * 3600000, /* ms; a mark with another time is none of ours */
 	PREAMBLE = 2,          /* words before each header */
@@ -102,7 +103,7 @@ void mark_message(const struct raft_message *message, void *header, size_t size)
 	char *last = (char *)header + size - WORD;
 	uint64_t word = 0;
 	if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT) {
-		word = message->append_entries_result.features | make_mark() | ABILITIES;
+		word = message->append_entries_result.features | make_mark() | ABILITIES | own_window_code() << WINDOW_SHIFT;
 	} else if (message->type == RAFT_IO_APPEND_ENTRIES) {
 		if (message->append_entries.term != own_term) {
 			own_term = message->append_entries.term;
@@ -154,6 +155,7 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 	note_features(id, (marks[i].mark != 0 ? FEATURE_MARKS : 0) | (result->features & COPIES ? FEATURE_COPIES : 0) |
 				  (result->features & REMOVES ? FEATURE_REMOVAL : 0) | (result->features & KNOWS_PARTS ? FEATURE_PARTS : 0) |
 				  (result->features & KNOWS_IDLE ? FEATURE_IDLE : 0));
+	note_window_code(id, marks[i].mark == 0 ? 0 : (result->features >> WINDOW_SHIFT) & MAX_WINDOW_CODE);
 	note_room_of(id);
 	int rc = take_probe_answer(r, id, result) ? 0 : recvAppendEntriesResult(r, id, address, result);
 	send_parts();

@@ -4,6 +4,7 @@
 
 #include "replication.h"
 
+struct raft_append_entries;
 struct raft_append_entries_result;
 struct raft_buffer;
 struct raft_io_send;
@@ -66,6 +67,18 @@ void note_restored(const char *name);
 /* The confirmed version of a database has another schema. */
 void note_new_schema(void);
 
+/* deltas.c */
+/* With each answer, a follower reports its window: how far back in the log a delta may refer. Code 0 asks for whole entries. */
+enum { MAX_WINDOW_CODE = 7 };
+unsigned own_window_code(void);
+void note_window_code(unsigned long long id, unsigned code);
+/* Call both for each encoded AppendEntries. The first replaces its entry by a delta, if that is possible. */
+void shrink_to_delta(const struct raft_message *message, struct uv_buf_t *parts, unsigned *count);
+void count_sent_bytes(size_t bytes);
+/* Like uvDecodeMessage(), but it also accepts a delta. That becomes an AppendEntries, which Raft may get only after expand_delta(). */
+int decode_message(uint16_t type, const struct uv_buf_t *header, struct raft_message *message, size_t *payload_size);
+void expand_delta(struct raft *r, struct raft_append_entries *message);
+
 /* disk_space.c */
 /* The leader of this term understands what add_room() adds to the encoded header of an answer. */
 void note_room_wanted(unsigned long long term);
@@ -103,6 +116,8 @@ struct follower {
 	long long heard_at;         /* ms, when it last answered */
 	unsigned features;          /* as of then; 0 before that */
 	unsigned long long probed, answered; /* numbers of the last probe that it was sent, and has answered: see read_index.c */
+	size_t delta_window;        /* bytes of the log that it keeps in memory; 0 if it takes no deltas */
+	unsigned long long pipelined_after; /* deltas refer only to later entries than this one */
 	/* While it gets entries from the disk: */
 	struct backlog *backlog;    /* the message that is being read or sent */
 	unsigned long long granted; /* counts as stored, for the pace of a large transaction */

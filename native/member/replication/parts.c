@@ -148,6 +148,7 @@ int __wrap_recvAppendEntries(struct raft *r, raft_id id, const char *address,
 {
 	unsigned long long applied = raft_last_applied(r);
 	struct raft_append_entries rest = without_applied(message, applied);
+	expand_delta(r, &rest);
 	had = message->prev_log_index + message->n_entries;
 	had = had > applied ? had : applied;
 	if (atomic_load(&gap_since) != 0) {

@@ -31,22 +31,26 @@ static bool is_sending(unsigned i)
 int __wrap_uvEncodeMessage(const struct raft_message *message, struct uv_buf_t **parts, unsigned *count)
 {
 	note_recipient(message->server_id);
+	sent = 0;
 	if (message->type != RAFT_IO_APPEND_ENTRIES && message->type != RAFT_IO_APPEND_ENTRIES_RESULT) {
-		sent = 0;
 		return uvEncodeMessage(message, parts, count);
 	}
 	struct raft_message limited = *message;
 	limit_message(&limited);
 	int rc = uvEncodeMessage(&limited, parts, count);
-	if (rc == 0) {
-		mark_message(&limited, (*parts)[0].base, (*parts)[0].len);
-		add_room(&limited, &(*parts)[0]);
+	if (rc != 0) {
+		return rc;
 	}
-	sent = 0;
-	for (unsigned i = 0; rc == 0 && i < *count; i++) {
-		sent += (*parts)[i].len;
+	mark_message(&limited, (*parts)[0].base, (*parts)[0].len);
+	add_room(&limited, &(*parts)[0]);
+	if (message->type == RAFT_IO_APPEND_ENTRIES) {
+		shrink_to_delta(&limited, *parts, count);
+		for (unsigned i = 0; i < *count; i++) {
+			sent += (*parts)[i].len;
+		}
+		count_sent_bytes(sent);
 	}
-	return rc;
+	return 0;
 }
 
 /* libdqlite calls this right after it has sent entries of the log, or a heartbeat, to member `i`. */
@@ -117,7 +121,7 @@ int __wrap_uvDecodeMessage(uint16_t type, const struct uv_buf_t *header, struct 
 {
 	struct uv_buf_t usual = *header;
 	take_room(type, &usual);
-	int rc = uvDecodeMessage(type, &usual, message, rest);
+	int rc = decode_message(type, &usual, message, rest);
 	if (rc == 0) {
 		read_mark(message, usual.base, usual.len);
 	}

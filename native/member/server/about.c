@@ -184,6 +184,7 @@ static const struct {
 	{ "dqlite_id", 0, id },
 	{ "dqlite_part", 2, read_part },
 	{ "dqlite_profile", 0, show_profile },
+	{ "dqlite_replication", 0, describe_replication },
 	{ "dqlite_scrub", 1, request_scrub },
 	{ "dqlite_size", 1, size },
 	{ "dqlite_sizes", 1, list_sizes },

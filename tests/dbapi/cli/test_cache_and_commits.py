@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from dqlite_dbapi import Client, LargeCommit, WriteLock, connect
+from dqlite_dbapi import Client, LargeCommit, Replication, WriteLock, connect
 from dqlite_dbapi.cli.status import as_json, table_lines
 from dqlite_dbapi.cli.status_server import page
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
@@ -57,6 +57,18 @@ def test_status_page_and_metrics_report_cache_statistics(member):
         size = f'dqlite_cache_size_bytes{{node="{member.address}"}} 1.048576e+06'
         wait_until(lambda: size in ask(site, "/metrics")[2] and " of 1 MiB<" in ask(site, "/")[2])
         assert "dqlite_cache_misses_total{" in ask(site, "/metrics")[2]
+
+
+def test_metrics_report_replication_traffic(member):
+    with Client(member.address) as client:
+        health = client.health(10)
+    (alone,) = health.members
+    assert alone.replication == Replication(0, 0, 0, 0)
+    gauges = HealthGauges(None)
+    gauges.update(replace(health, members=(replace(alone, replication=Replication(9, 3, 2, 1)),)))
+    values = {sample.name: sample.value for each in gauges.collect() for sample in each.samples}
+    names = ("sent_bytes", "sent_deltas", "rebuilds", "failed_rebuilds")
+    assert [values[f"dqlite_replication_{name}_total"] for name in names] == [9, 3, 2, 1]
 
 
 def test_progress_of_a_large_commit_appears_in_all_status_outputs(member):
