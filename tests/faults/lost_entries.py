@@ -21,6 +21,7 @@ from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.errors import NOT_LEADER, ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
+from tests.faults.deltas import DeltaCount
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.sets import check_elements
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
@@ -301,6 +302,7 @@ class Trial:
 
     def __init__(self, cluster: LocalCluster, seed: int) -> None:
         self.ledger = Ledger()
+        self.deltas = DeltaCount()
         self._cluster, self._chance = cluster, random.Random(seed)
         with closing(self._connect(cluster.addresses)) as connection:
             connection.executescript(SCHEMA)
@@ -313,6 +315,10 @@ class Trial:
         with suppress(Error), Client(self._cluster.addresses, timeout=timeout) as client:
             client.transfer(self._cluster.members[number].id)
 
+    def _count_deltas(self) -> None:
+        with Client(self._cluster.addresses) as client:
+            self.deltas.add(client.health(5.0))
+
     def play(self, fault: Callable[[Trial, int, list[int], Crowd], None]) -> None:
         """Play a round with one of `FAULTS`."""
         cluster, chance, ledger = self._cluster, self._chance, self.ledger
@@ -322,6 +328,7 @@ class Trial:
             crowd.add(*chance.sample(LOCKING_READERS, chance.choice([0, 1, 3])))
             enough = ledger.acknowledged + chance.randint(10, 100)
             wait_until(lambda: ledger.acknowledged >= enough or cluster.leader_index() != leader)
+            self._count_deltas()
             try:
                 fault(self, leader, [each for each in range(3) if each != leader], crowd)
             finally:
@@ -374,6 +381,7 @@ class Trial:
             wrong.append("a transaction has begun on one that is gone")
         if not replicas_agree(addresses, DATABASE):
             wrong.append("the copies differ")
+        self._count_deltas()
         return findings
 
 

@@ -30,5 +30,7 @@ def test_when_leaders_lose_commits_no_client_has_seen_their_rows(tmp_path, optio
             findings = trial.judge()
             assert not findings, f"SEED={seed}, round {number}, {fault.__name__}: {findings}"
     print(f"{ROUNDS} rounds, {trial.ledger.acknowledged} rows; {dict(trial.ledger.errors)}")
+    print(trial.deltas)
+    assert trial.deltas.rebuilt
     assert trial.ledger.seen
     assert not different_files([member.data_dir for member in cluster.members], DATABASE)

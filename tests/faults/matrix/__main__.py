@@ -118,6 +118,8 @@ def main() -> int:
         end += f"; {sum(result.count('ok') for result in results):,} operations acknowledged"
     if hits := sum(result.hits for result in results):
         end += f"; {hits} faults began in the middle of a large COMMIT"
+    end += f"; at least {sum(result.deltas.rebuilt for result in results):,} deltas"
+    end += f" and {sum(result.deltas.failed for result in results):,} failed rebuilds"
     write_page(folder / "index.html", f"{header}\n{end}", results)
     print(f"\n{table(results)}\n\n{totals(results)}\n")
     print(f"{end}; seed {given.seed}; report: {folder / 'index.html'}")

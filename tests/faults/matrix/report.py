@@ -68,6 +68,7 @@ def line(result: Result) -> str:
     row = dict(zip(HEADINGS, cells(result), strict=True))
     pair, end = " x ".join(row.pop(name) for name in HEADINGS[:3]), row.pop("")
     figures = ", ".join(f"{name} {value}" for name, value in row.items())
+    figures += f", {result.deltas}"
     if replayed := result.count("replayed"):
         figures += f", replayed statements for each commit {replayed / (result.count(OK) or 1):.1f}"
     return "\n  ".join([f"{end}: {pair}: {figures}", *details(result)])

@@ -18,6 +18,7 @@ from dqlite_node import App, Node, NodeError, NodeNotRunningError
 from dqlite_node.channel import SERVING
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.local_cluster import reserve_port
+from tests.faults.deltas import DeltaCount
 from tests.faults.matrix.links import Links
 from tests.support.disks import Disks
 from tests.support.interposer import Interposer
@@ -164,6 +165,7 @@ class Rig:
         self.node_options: dict[str, Any] = {}
         self.wrapper: tuple[str, ...] = ()  #: goes before the `launcher` of each host
         self.failed_stops: list[str] = []  #: of members that crashed while they stopped, or hung
+        self.deltas = DeltaCount()
         self.addresses = addresses
         self.hosts = [
             Host(self, number, folder / f"host{number}", address)
@@ -248,6 +250,7 @@ class Rig:
                 health = client.health(2.0)
         except Error as error:
             return repr(error)
+        self.deltas.add(health)
         voters = [member for member in health.members if member.role == Role.VOTER]
         followed = {member.follows for member in voters}  # standbys do not tell
         reports = [member.trouble for member in health.members if member.trouble]

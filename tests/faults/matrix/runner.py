@@ -18,6 +18,7 @@ from typing import Any
 
 from dqlite_dbapi import Error
 from dqlite_node import NodeError
+from tests.faults.deltas import DeltaCount
 from tests.faults.matrix.faults import FAULTS, Fault
 from tests.faults.matrix.plans import USUAL, Pair
 from tests.faults.matrix.rig import DATABASE, PATIENCE, NotWell, Rig, running_rig
@@ -43,6 +44,7 @@ class Result:
     verdict: Verdict | None = None
     gaps: list[float] = field(default_factory=list)
     hits: int = 0  #: faults that began in the middle of a large COMMIT
+    deltas: DeltaCount = field(default_factory=DeltaCount)
     different: list[str] = field(default_factory=list)  #: an item for each copy that differs
     missing: list[str] = field(default_factory=list)  #: one for each member that did not come back
     alarms: list[str] = field(default_factory=list)  #: of members that have compared their copies
@@ -134,6 +136,7 @@ def _run_in(folder: Path, result: Result) -> None:
         wrapper=workload.launcher,
         **(fault.node_options | workload.node_options),
     ) as rig:
+        result.deltas = rig.deltas
         try:
             _run_on(rig, result)
         finally:

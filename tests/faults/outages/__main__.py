@@ -15,10 +15,10 @@ from pathlib import Path
 from tests.faults.outages.judge import VERDICTS
 from tests.faults.outages.outage import FILE_SYSTEMS
 from tests.faults.outages.situations import SHAPES, SITUATIONS
-from tests.faults.outages.trial import KILL, SECOND, TORN, TRIED, Plan, carry_out
+from tests.faults.outages.trial import DELTAS, KILL, SECOND, TORN, TRIED, Plan, carry_out
 
 OUTAGES = (KILL, *FILE_SYSTEMS)
-COLUMNS = (TRIED, SECOND, TORN, *VERDICTS)
+COLUMNS = (TRIED, SECOND, TORN, DELTAS, *VERDICTS)
 _REMOVALS = r"^(unlink|rename|rmdir) #/member/(?!\.|snapshot|open|history/)"
 _LOG = r"^write #/member/open"
 #: The quick part kills in these situations, once after each sort of operation that matches.

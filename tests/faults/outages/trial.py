@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.local_cluster import HOST, reserve_port
+from tests.faults.deltas import DeltaCount
 from tests.faults.messages import ALARM, logged
 from tests.faults.outages.judge import DIFFERENT, NOT_STARTED, Wrong, judge
 from tests.faults.outages.outage import Kills, Moment, PowerCuts, Recording
@@ -23,6 +24,7 @@ from tests.support.crashes import crashes
 KILL = "kill"
 TRIED, SECOND = "outages", "in a repair"
 TORN = "torn writes"
+DELTAS = "deltas"
 MAX_KEPT = 3  #: states of a trial that are kept because something was wrong
 
 
@@ -78,7 +80,7 @@ class _Trial:
         empty.mkdir()
         self._outage.prepare(empty, self._situation.members + self._situation.spare_disks)
         with crashes() as crashed:
-            played = self._run(empty, (), self._situation.play)
+            played = self._run(empty, (), self._play)
         if crashed:
             played = played._replace(wrong=Wrong(NOT_STARTED, crashed[0]))
         if played.wrong:
@@ -93,6 +95,14 @@ class _Trial:
                     self._judge(resumed, again, second, f"{moment.text}, and then {again.text}")
                     self._counts[SECOND] += 1
         return self._counts
+
+    def _play(self, stage: Stage) -> None:
+        self._situation.play(stage)
+        if len(stage.running) > 1:
+            deltas = DeltaCount()
+            with stage.client() as client:
+                deltas.add(client.health(5.0))
+            self._counts[DELTAS] = deltas.rebuilt
 
     def _run(
         self, state: Path, known: Iterable[object], action: Callable[[Stage], Wrong | None]
