@@ -163,7 +163,8 @@ def test_commits_are_counted_on_emulated_disks_which_are_then_removed(tmp_path: 
 
     costs = json.loads(out.read_bytes())["commits"]["commits-orders-1-flush"][commits.OURS]["costs"]
     assert costs["flushes"] > 0
-    assert min(costs["disk_bytes"], costs["follower_bytes"]) > 4096
+    assert costs["disk_bytes"] > 4096
+    assert costs["follower_bytes"] > 4 * 64  # a changed block of the table and of each index
     assert str(tmp_path) not in Path("/proc/mounts").read_text(encoding="utf-8")
     assert list(tmp_path.iterdir()) == [out]
 
