@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite_dbapi.core.conditional_ddl import is_read_only
 from dqlite_dbapi.core.retry import Policy, attach_token
@@ -22,6 +22,8 @@ from dqlite_dbapi.util.argument_defaults import plain_defaults
 
 if TYPE_CHECKING:
     from dqlite_dbapi.aio.connection import AsyncConnection
+
+T = TypeVar("T")
 
 
 class AsyncTransaction:
@@ -106,12 +108,25 @@ class AsyncTransaction:
             raise
         return None
 
-    async def _roll_back(self) -> None:
+    async def _run_as_one_call(self, body: Flow[T]) -> T:
+        """Run `body` in this block. No other caller comes between, and `cancel()` ends it all."""
+        async with self.connection._call_lock():
+            try:
+                return await self.connection._run_locked(self._around(body))
+            except BaseException as failure:
+                if self._state.is_committing:
+                    attach_token(failure, None)
+                if self._is_outermost or self in self._state.blocks:
+                    await self._roll_back(is_locked=True)
+                raise
+
+    async def _roll_back(self, *, is_locked: bool = False) -> None:
         """Undo the block's work and leave the block. If that fails, abort the transaction."""
+        run = self.connection._run_locked if is_locked else self.connection._run
         is_undone = False
         try:
             with suppress(Error):  # the error of the block is the one to show
-                await self.connection._run(self._undo())
+                await run(self._undo())
                 is_undone = True
         finally:
             self._leave(is_undone=is_undone)
@@ -123,6 +138,12 @@ class AsyncTransaction:
             self._state.blocks.remove(self)
 
     # -- flows, which run while no other call does
+
+    def _around(self, body: Flow[T]) -> Flow[T]:
+        yield from self._begin()
+        result = yield from body
+        yield from self._commit()
+        return result
 
     def _begin(self) -> Flow[None]:
         self._is_outermost = self._state.state is TransactionState.IDLE

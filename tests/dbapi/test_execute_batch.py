@@ -1,5 +1,6 @@
 """`execute_batch`: several writes, all or none, in one request or else in a block."""
 
+import asyncio
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from datetime import date
 import pytest
 
 import dqlite_dbapi
+import dqlite_dbapi.aio
 from dqlite_dbapi import DataError, IntegrityError, Interrupted, OperationalError, ProgrammingError
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import MAX_BATCH_STATEMENTS
@@ -148,6 +150,35 @@ def test_cancelled_batch_stores_nothing(db, stored, single):
     assert isinstance(error, Interrupted)
     assert error.hint.startswith("statement 2 of the batch")
     assert stored() == []
+
+
+def test_block_is_one_call_for_other_tasks_and_for_cancel(db, stored, single, database):
+    long_batch = inserts(*range(100, 20_000))
+
+    async def main():
+        shared = await dqlite_dbapi.aio.connect(single.addresses, database, autocommit=True)
+        batch = asyncio.ensure_future(shared.execute_batch(long_batch))
+        while not shared.has_written:
+            await asyncio.sleep(0)
+        neighbour = asyncio.ensure_future(shared.execute(INSERT, [1]))
+        shared.cancel()
+        with pytest.raises(Interrupted):
+            await batch
+        await neighbour
+        await shared.close()
+
+    asyncio.run(main())
+    assert stored() == [1]
+
+
+def test_generator_may_reuse_its_buffer(db, stored):
+    def pairs():
+        buffer = bytearray(1)
+        for buffer[0] in b"ab":
+            yield INSERT, [buffer]
+
+    db.execute_batch(pairs())
+    assert stored() == [b"a", b"b"]
 
 
 def test_batch_wakes_the_waiters_of_each_table(db, connect):

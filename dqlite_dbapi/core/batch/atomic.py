@@ -7,15 +7,24 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import Parameters
-from dqlite_dbapi.errors import Busy, DataError, Error, ProgrammingError, from_failure
+from dqlite_dbapi.errors import (
+    STATEMENT_ENDED,
+    Busy,
+    DataError,
+    Error,
+    Interrupted,
+    ProgrammingError,
+    from_failure,
+)
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import Kind, Statement, bind
 from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.types import Adapters
 from dqlite_dbapi.wire.constants import LARGE_REQUEST, MAX_BATCH_STATEMENTS
 from dqlite_dbapi.wire.requests import encode_batch
 from dqlite_dbapi.wire.responses import Result, decode_batch
@@ -40,11 +49,21 @@ def parse_batch(executor: Executor, pairs: Iterable[tuple[str, Parameters]]) -> 
     writes = []
     for index, pair in enumerate(items):
         try:
-            writes.append(_parse_pair(pair))
+            statement, values = _parse_pair(pair)
         except Error as error:
-            name_statement(error, index)
+            _name_statement(error, index)
             raise
+        if not isinstance(pairs, (list, tuple)):
+            values = [_snapshot(executor.adapters, value) for value in values]
+        writes.append((statement, values))
     return writes
+
+
+def _snapshot(adapters: Adapters, value: object) -> object:
+    """Return a value as it is now, since a generator may reuse the object for its next pair."""
+    if not adapters.covers_natives:  # else the result would be adapted a second time
+        value = adapters.adapt(value)
+    return bytearray(value) if isinstance(value, (bytearray, memoryview)) else value
 
 
 def _parse_pair(pair: object) -> Write:
@@ -67,10 +86,27 @@ def _parse_pair(pair: object) -> Write:
     return statement, bind(statement, parameters)
 
 
-def name_statement(error: Error, index: int) -> None:
+def _name_statement(error: Error, index: int) -> None:
     """Add to the hint of `error` which statement has failed; `index` counts from 0."""
+    if error.is_disconnect or isinstance(error, Busy):  # no statement is to blame
+        return
     place = f"statement {index + 1} of the batch"
     error.hint = f"{place}; {error.hint}" if error.hint else place
+
+
+def run_each(executor: Executor, writes: Sequence[Write]) -> Flow[list[BatchResult]]:
+    """Run the statements one by one: the body of the block."""
+    results = []
+    for index, write in enumerate(writes):
+        if executor.is_cancelled:  # too late for the statement before
+            raise Interrupted("the call was cancelled", code=STATEMENT_ENDED)
+        try:
+            reply = yield from executor.perform(*write)
+        except Error as error:
+            _name_statement(error, index)
+            raise
+        results.append(_as_cursor(write, cast(Result, reply)))
+    return results
 
 
 class BatchRequest:
@@ -86,20 +122,21 @@ class BatchRequest:
     def run(self) -> Flow[list[BatchResult] | None]:
         """Run and commit the batch. Returns None, with nothing sent, if it needs a block."""
         executor = self._executor
+        if not self._writes:
+            return []
         if self._is_usual():
             self._message = executor.call_user_code(self._encode)
         if not 0 < len(self._message) <= LARGE_REQUEST:
             return None
 
-        first, _ = self._writes[0]
         started = time.monotonic()
         try:
             if executor.needs_slow_path:
                 yield from executor.limit_transaction()
-            yield from executor.execute(first, (), implicit=False, send=self._send)
+            yield from executor.execute(self._guarded(), (), implicit=False, send=self._send)
         except Error as error:
             if self._failed is not None:
-                name_statement(error, self._failed)
+                _name_statement(error, self._failed)
             raise
         finally:
             executor.log_if_slow(started, *(statement for statement, _ in self._writes))
@@ -112,7 +149,16 @@ class BatchRequest:
         # Both of these belong to a transaction that the driver follows.
         if executor.defers_keys or executor.options.transaction_timeout is not None:
             return False
-        return 0 < len(self._writes) <= MAX_BATCH_STATEMENTS
+        return len(self._writes) <= MAX_BATCH_STATEMENTS
+
+    def _guarded(self) -> Statement:
+        """Return the statement that `core.last_rowid_guard` has to check for the whole batch."""
+        for statement, _ in self._writes:
+            if "last_insert_rowid" in statement.last_write_calls:
+                return statement
+            if statement.inserts:
+                break
+        return self._writes[0][0]
 
     def _encode(self) -> bytes:
         """Return the message; no bytes if a value cannot be sent, which the block will report."""
@@ -123,13 +169,11 @@ class BatchRequest:
             return b""
 
     def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
-        """Make one attempt, unless this leader or this session needs a block."""
+        """Make one attempt, unless this leader needs a block."""
         executor = self._executor
         self._failed = None
         if not executor.session.has_batch:
             return
-        if executor.has_lost_writes and any(each.last_write_calls for each, _ in self._writes):
-            return  # see `core.last_rowid_guard`
 
         if executor.trace is not None:
             for statement, _ in self._writes:
@@ -140,11 +184,9 @@ class BatchRequest:
         frame = yield from session.request(message)
         progress, results = decode_batch(frame, len(self._writes))
         if progress.failure is not None:
-            error = from_failure(*progress.failure, session.address)
-            is_of_statement = not (error.is_disconnect or isinstance(error, Busy))
-            if is_of_statement and progress.done < len(self._writes):
+            if progress.done < len(self._writes):  # else the commit has failed
                 self._failed = progress.done
-            raise error
+            raise from_failure(*progress.failure, session.address)
 
         self._executor.changes += sum(result.rows_affected for result in results)
         self._results = list(map(_as_cursor, self._writes, results))
