@@ -13,6 +13,7 @@ from dqlite_dbapi.cluster import (
     NodeInfo,
     PageCache,
     Profile,
+    Replication,
     RunningStatement,
     Usage,
     User,
@@ -21,6 +22,7 @@ from dqlite_dbapi.cluster import (
     WriteLock,
 )
 from dqlite_dbapi.connection import Connection, connect
+from dqlite_dbapi.core.batch.atomic import BatchResult
 from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.errors import (
     AuthenticationError,
@@ -116,6 +118,7 @@ __all__ = [
     "ROWID",
     "STRING",
     "AuthenticationError",
+    "BatchResult",
     "Binary",
     "Busy",
     "BusySnapshot",
@@ -163,6 +166,7 @@ __all__ = [
     "Profile",
     "ProgrammingError",
     "ProtocolViolation",
+    "Replication",
     "ResultLost",
     "Role",
     "Rollback",
