@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client, Role, connect
 from dqlite_node import Node
 from tests.support.ports import reserve_port
 from tests.support.raft import APPEND_DELTA, words
@@ -93,6 +93,14 @@ def test_a_commit_of_three_pages_sends_less_than_one(pair):
     assert pair.link.size - size < 4096 * COMMITS
     assert pair.counters(pair.follower).rebuilds >= COMMITS
     pair.assert_equal_copies()
+
+
+def test_messages_for_a_member_that_is_down_do_not_count_as_sent(pair):
+    pair.client.assign(pair.follower.id, Role.STANDBY)
+    pair.follower.close(handover=False)
+    before = pair.counters(pair.leader)
+    pair.write()
+    assert pair.counters(pair.leader).sent_bytes == before.sent_bytes
 
 
 def test_deltas_do_not_refer_to_entries_that_only_the_leader_has_in_memory(pair):

@@ -22,9 +22,11 @@ enum {
 
 static atomic_ullong sent_bytes, sent_deltas, rebuilds, failed_rebuilds;
 
-void count_sent_bytes(size_t bytes)
+void count_sent_bytes(unsigned long long id)
 {
-	atomic_fetch_add(&sent_bytes, bytes);
+	struct follower *follower = follower_of(id);
+	atomic_fetch_add(&sent_bytes, follower->uncounted_bytes);
+	follower->uncounted_bytes = 0;
 }
 
 void describe_replication(sqlite3_context *context, int count, sqlite3_value **values)

@@ -157,6 +157,7 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 				  (result->features & KNOWS_IDLE ? FEATURE_IDLE : 0));
 	note_window_code(id, marks[i].mark == 0 ? 0 : (result->features >> WINDOW_SHIFT) & MAX_WINDOW_CODE);
 	note_room_of(id);
+	count_sent_bytes(id);
 	int rc = take_probe_answer(r, id, result) ? 0 : recvAppendEntriesResult(r, id, address, result);
 	send_parts();
 	review_reads(false);

@@ -72,9 +72,10 @@ void note_new_schema(void);
 enum { MAX_WINDOW_CODE = 7 };
 unsigned own_window_code(void);
 void note_window_code(unsigned long long id, unsigned code);
-/* Call both for each encoded AppendEntries. The first replaces its entry by a delta, if that is possible. */
+/* Call it for each encoded AppendEntries. It replaces its entry by a delta, if that is possible. */
 void shrink_to_delta(const struct raft_message *message, struct uv_buf_t *parts, unsigned *count);
-void count_sent_bytes(size_t bytes);
+/* A follower has answered. Bytes count only then, since libdqlite also encodes messages for members that are down. */
+void count_sent_bytes(unsigned long long id);
 /* Like uvDecodeMessage(), but it also accepts a delta. That becomes an AppendEntries, which Raft may get only after expand_delta(). */
 int decode_message(uint16_t type, const struct uv_buf_t *header, struct raft_message *message, size_t *payload_size);
 void expand_delta(struct raft *r, struct raft_append_entries *message);
@@ -116,6 +117,7 @@ struct follower {
 	long long heard_at;         /* ms, when it last answered */
 	unsigned features;          /* as of then; 0 before that */
 	unsigned long long probed, answered; /* numbers of the last probe that it was sent, and has answered: see read_index.c */
+	size_t uncounted_bytes;     /* of the messages to it since its last answer, or the last failed send */
 	size_t delta_window;        /* bytes of the log that it keeps in memory; 0 if it takes no deltas */
 	unsigned long long pipelined_after; /* deltas refer only to later entries than this one */
 	/* While it gets entries from the disk: */

@@ -48,7 +48,7 @@ int __wrap_uvEncodeMessage(const struct raft_message *message, struct uv_buf_t *
 		for (unsigned i = 0; i < *count; i++) {
 			sent += (*parts)[i].len;
 		}
-		count_sent_bytes(sent);
+		follower_of(message->server_id)->uncounted_bytes += sent;
 	}
 	return 0;
 }
@@ -110,6 +110,7 @@ bool __wrap_progressShouldReplicate(struct raft *r, unsigned i)
 void __wrap_progressToProbe(struct raft *r, unsigned i)
 {
 	follower_at(i)->sends_until = 0;
+	follower_at(i)->uncounted_bytes = 0;
 	forget_sent(i);
 	if (progressState(r, i) != PROGRESS__PROBE || progressMatchIndex(r, i) > 0) {
 		progressToProbe(r, i);
