@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import Parameters
@@ -66,7 +66,7 @@ def _snapshot(adapters: Adapters, value: object) -> object:
     return bytearray(value) if isinstance(value, (bytearray, memoryview)) else value
 
 
-def _parse_pair(pair: object) -> Write:
+def _parse_pair(pair: Any) -> Write:
     match pair:
         case (str() as sql, parameters):
             statement = lookup(sql)

@@ -164,7 +164,7 @@ static sqlite3_stmt *next_of_batch(struct connection *c)
 {
 	struct many *many = &c->run->many;
 	struct value sql;
-	if (tuple_decoder__remaining(many->values) == 0 || __wrap_tuple_decoder__next(many->values, &sql) != 0 || sql.type != SQLITE_TEXT) {
+	if (tuple_decoder__remaining(many->values) == 0 || tuple_decoder__next(many->values, &sql) != 0 || sql.type != SQLITE_TEXT) {
 		refuse(c, SQLITE_RANGE, "the text of statement %llu cannot be read", many->done + 1);
 		return NULL;
 	}
