@@ -125,8 +125,13 @@ def test_skip_autocommit_rollback_option_is_accepted(make_engine):
 
 
 def test_unknown_isolation_level_is_refused(make_engine):
+    db = make_engine(isolation_level="REPEATABLE READ")
+    # The pool of SQLAlchemy 2.0.45 does not close a connection that it fails to set up.
+    opened = []
+    sa.event.listen(db, "connect", lambda connection, _: opened.append(connection), insert=True)
     with pytest.raises(ArgumentError):
-        make_engine(isolation_level="REPEATABLE READ").connect()
+        db.connect()
+    opened.pop().close()
 
 
 @pytest.mark.parametrize(("option", "enforced"), [("", False), ("&foreign_keys=true", True)])
