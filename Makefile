@@ -217,41 +217,10 @@ bench: ready-test ready-disks ## floor, peers and the driver, measured in turns 
 figures: ready-test ready-disks ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
 	@$(run) benchmarks/run.py --page docs/explanation/performance.md --page benchmarks/README.md --plots docs/explanation/img $(ARGS)
 
-ready-environment:
-	@sh .ci/bootstrap.sh environment
-
-ready-demo:
-	@sh .ci/bootstrap.sh demo
-
-ready-test-core:
-	@sh .ci/bootstrap.sh test-core
-
-ready-test:
-	@sh .ci/bootstrap.sh test
-
-ready-dev:
-	@sh .ci/bootstrap.sh dev
-
-ready-fuzz:
-	@sh .ci/bootstrap.sh fuzz
-
-ready-servers:
-	@sh .ci/bootstrap.sh servers
+# .ci/bootstrap.sh says what each of these installs.
+ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind)
+.PHONY: $(ready)
+$(ready): ready-%:
+	@sh .ci/bootstrap.sh $*
 
 ready-site: ready-test-core
-	@sh .ci/bootstrap.sh site
-
-ready-browser:
-	@sh .ci/bootstrap.sh browser
-
-ready-outages:
-	@sh .ci/bootstrap.sh outages
-
-ready-network:
-	@sh .ci/bootstrap.sh network
-
-ready-disks:
-	@sh .ci/bootstrap.sh disks
-
-ready-valgrind:
-	@sh .ci/bootstrap.sh valgrind
