@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import click
-
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_node.binding.libdqlite import engine_version
 from dqlite_node.errors import NodeError
 from dqlite_node.settings import NodeOptions
 
@@ -56,11 +53,3 @@ def features() -> dict[str, bool]:
 def is_recommended() -> bool:
     """Whether libdqlite has no known faults that lose data: members refuse to start with others."""
     return True
-
-
-@click.command("features", hidden=True)
-def show_features() -> None:
-    """Print the version of libdqlite, and what it can do."""
-    click.echo(f"libdqlite that calls itself {engine_version()}")
-    for name in features():
-        click.echo(f"yes {name}")
