@@ -108,6 +108,7 @@ nav:
       - how-to/observe.md
       - how-to/logging.md
       - how-to/backup.md
+      - how-to/continuous-backup.md
       - how-to/csv.md
       - how-to/upgrade.md
   - Fix a problem:
@@ -137,6 +138,7 @@ nav:
           - reference/command-line.md
           - reference/cluster.md
           - reference/metrics.md
+          - reference/forks.md
       - API:
           - reference/api/dqlite_dbapi.md
           - reference/api/sqlalchemy_dqlite.md

@@ -1,4 +1,5 @@
-# Checks an archive every night, for Kubernetes: docs/how-to/go-back.md. The secret has the variables of the bucket.
+# Checks an archive every night, for Kubernetes: docs/how-to/continuous-backup.md.
+# The secret has the variables of the bucket.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_options, run_transaction
-from dqlite_node import LocalCluster, Node
+from dqlite_node import App, LocalCluster, Node
 from tests.support.hosts import Hosts
 from tests.support.leaders import wait_until_level
 from tests.support.reader import CLUSTER, Reader, blocks
@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.programs, pytest.mark.timeout(300)]
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 #: The pages' machines, and the addresses for which `Reader` has ports.
 NAMES = {f"db{n + 1}:9001": each for n, each in enumerate(CLUSTER)} | {"new1:9001": "127.0.0.1:1"}
+FORKS = "../reference/forks"
 BOOK = "CREATE TABLE book (title); INSERT INTO book VALUES ('Emma')"
 
 
@@ -257,7 +258,7 @@ def test_documented_restore_rebuilds_a_lost_cluster_from_its_archive(
     machines = Machines(tmp_path, stack, archive=str(tmp_path / "archive"))
     hosts = machines.hosts
     with Reader(hosts.addresses, tmp_path) as service:
-        service.run(machines.here(0, shown("go-back", "--archive")).rstrip() + " &")
+        service.run(machines.here(0, shown("continuous-backup", "--archive")).rstrip() + " &")
         hosts.start([1, 2])
         machines.add_the_book()
         read = "dqlite-py restore ./archive --at now --database books --sql 'SELECT * FROM book'"
@@ -266,8 +267,41 @@ def test_documented_restore_rebuilds_a_lost_cluster_from_its_archive(
             app.close(0)
     machines.reader.run("rm -r host0 host1 host2")
 
-    machines.run(0, shown("go-back", "history /mnt") + shown("go-back", "chown"))
+    machines.run(0, shown("continuous-backup", "history /mnt"))
+    machines.run(0, shown("continuous-backup", "chown"))
     assert has_the_book(tmp_path / "books.db")
     assert has_the_book(hosts.addresses[:1])
-    machines.run(0, shown("go-back", "assign-archive"))
+    machines.run(0, shown(FORKS, "assign-archive"))
     assert list(tmp_path.glob("archive/*/owner"))
+
+
+def test_documented_steps_end_a_fork(tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    reader = Reader([], tmp_path)
+
+    def commit(directory: str, script: str) -> None:
+        url = f"dqlite:///books?dir={tmp_path / directory}"
+        with closing(connect(url, member_options={"archive": str(archive)})) as db:
+            db.executescript(script)
+        App(tmp_path / directory).close()
+
+    commit("production", BOOK)
+    reader.run("cp -a production staging")
+    commit("staging", "UPDATE book SET title = 'Trial'")
+    commit("production", "UPDATE book SET title = 'Persuasion'")
+
+    check, query = (
+        shown(FORKS, words).replace("/mnt/backup/books", str(archive)).strip()
+        for words in ("--check", "--sql")
+    )
+    listed = reader.run(f"! {check} 2>&1")
+    assert "has forked" in listed
+    assert "Persuasion" in reader.run(query)
+    (assign,) = re.findall(r"/branch-1 from \S+/production.*\(to keep it: `(.+)`\)", listed)
+    reader.run(assign)
+    assert "Persuasion" in reader.run(query.replace("/branch-1", ""))
+
+    commit("production", "UPDATE book SET title = 'Sanditon'")
+    assert "intact" in reader.run(check)
+    assert "Sanditon" in reader.run(query.replace("/branch-1", ""))

@@ -86,7 +86,8 @@ def test_archive_works_with_object_lock_and_the_documented_lifecycle_rule(
 ):
     s3.create_bucket(Bucket="backups", ObjectLockEnabledForBucket=True)
     s3.put_object_lock_configuration(Bucket="backups", ObjectLockConfiguration=LOCK)
-    rules = json.loads(shlex.split(shown("go-back", "put-bucket-lifecycle-configuration"))[-1])
+    command = shown("continuous-backup", "put-bucket-lifecycle-configuration")
+    rules = json.loads(shlex.split(command)[-1])
     s3.put_bucket_lifecycle_configuration(Bucket="backups", LifecycleConfiguration=rules)
     assert s3.get_bucket_lifecycle_configuration(Bucket="backups")["Rules"] == rules["Rules"]
 
