@@ -1,4 +1,4 @@
-"""Releases without merged segments restore a merged archive exactly or refuse, and continue it."""
+"""Merged archives across releases. Those that cannot read them refuse, and still continue them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,19 @@ from dqlite_node.archive import merger as merger_module
 from tests.node.archive.conftest import bucket, folder  # noqa: F401 - fixtures
 from tests.node.archive.test_archive import PATIENT_STOP, SOON, begin
 from tests.node.archive.test_merger import contents, merge, reset
-from tests.node.archive.test_merging_members import GROUP, KEPT, MERGES_EARLY, Workload, rows_in
+from tests.node.archive.test_merging_members import (
+    EARLY,
+    GROUP,
+    KEPT,
+    MERGES_EARLY,
+    PATIENT,
+    Workload,
+    rows_in,
+)
 from tests.node.archive.test_owner import for_release
 from tests.releases.builds import BRANCHES, MERGED, PROGRAMS, run
 from tests.releases.marks import each_release
-from tests.support.launchers import of_release
+from tests.support.launchers import of_release, with_constants
 
 
 @pytest.fixture
@@ -42,6 +50,24 @@ def restorable(python, work):
     for moment, file in restored.items():
         assert rows_in(sqlite3.connect(file)) == work.moments[moment]
     return [*restored]
+
+
+@each_release(MERGED)
+@pytest.mark.parametrize("store", ["folder"])
+def test_archive_that_an_older_release_has_merged_is_restored_and_continued(
+    release, python_of, address, work, tmp_path
+):
+    with member(address, work, launcher=with_constants(PATIENT | EARLY, release)):
+        begin([address])
+        work.commit([address], KEPT + GROUP)
+        work.await_merging()
+    work.check(tmp_path / "then.db")
+
+    with member(address, work, **MERGES_EARLY):
+        work.commit([address], GROUP)
+        work.await_merging()
+    work.check(tmp_path / "then.db")
+    assert restorable(python_of(release), work) == [*work.moments]
 
 
 @each_release(BRANCHES, before_format=MERGED)

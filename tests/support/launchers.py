@@ -22,9 +22,9 @@ def running_first(code: str) -> tuple[str, ...]:
     return (sys.executable, "-c", _PROGRAM, code)
 
 
-def with_constants(constants: dict[str, float]) -> tuple[str, ...]:
+def with_constants(constants: dict[str, float], release: Release | None = None) -> tuple[str, ...]:
     """Return a launcher that sets constants of `dqlite_node`, such as `archive.writer.MAX_LAG`."""
-    lines = []
+    lines = [_importing(release)] if release else []
     for path, value in constants.items():
         module, _, name = f"dqlite_node.{path}".rpartition(".")
         lines += [f"from {module} import {name}", f"import {module} as it", f"it.{name} = {value}"]
@@ -33,12 +33,16 @@ def with_constants(constants: dict[str, float]) -> tuple[str, ...]:
 
 def of_release(release: Release) -> tuple[str, ...]:
     """Return a launcher with which the member runs the code of an earlier release."""
-    # This goes before the PROGRAM in `python -c PROGRAM ...`. The member must take its host
-    # for one of its own release, or it would stop in order to be replaced.
+    # The code goes before the PROGRAM in `python -c PROGRAM ...`.
+    return ("bash", "-c", 'exec "$1" -c "$0 $3" "${@:4}"', _importing(release))
+
+
+def _importing(release: Release) -> str:
+    """Return code after which a member imports the packages of an earlier release."""
+    # The member must take its host for one of its own release, or it would stop to be replaced.
     process = packages(release) / "dqlite_node" / "process"
     module = "agreement" if (process / "agreement.py").exists() else "option_conflicts"
-    prelude = (
+    return (
         f"import sys; sys.path.insert(0, {str(packages(release))!r});"
         f" from dqlite_node.process import {module}; {module}.__version__ = {__version__!r};"
     )
-    return ("bash", "-c", 'exec "$1" -c "$0 $3" "${@:4}"', prelude)
