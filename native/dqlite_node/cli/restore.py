@@ -48,6 +48,8 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--table",
             metavar="NAME",
+            multiple=True,
+            callback=_last_table,
             help="With --at: print an SQL script that inserts the deleted rows of this table.",
         ),
         click.option(
@@ -73,6 +75,19 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
     ):
         command = add(command)
     return command
+
+
+def _last_table(
+    _context: click.Context, _parameter: click.Parameter, names: tuple[str, ...]
+) -> str | None:
+    """Return the last `--table`. Others only get a warning, as existing scripts may pass them."""
+    if len(set(names)) > 1:
+        say(
+            f"dqlite-py: only the last --table, {names[-1]!r}, has an effect; run the command once"
+            " for each table",
+            err=True,
+        )
+    return names[-1] if names else None
 
 
 def _require_file(

@@ -1,5 +1,7 @@
 """Writes a table of a SQLite file as SQL text that adds what is missing in another database."""
 
+# ruff: noqa: S608 - all names are quoted
+
 from __future__ import annotations
 
 import sqlite3
@@ -12,14 +14,19 @@ from dqlite_dbapi.util.escaping import printable
 
 _MAX_STATEMENT = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
+_OLD_ROWS = "temp.dqlite_old_rows"
+_MISSING = "temp.dqlite_missing"  #: has the number of old rows that the table lacked
 
 
 def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     """Yield statements for a table with its rows, indexes and triggers.
 
-    They change nothing that exists: neither the table nor rows with the same key. Raises
-    LookupError with a message if the file does not have the table, or if it is a virtual one or a
-    view. `database` must give bytes that are not UTF-8 as surrogates.
+    They change nothing that exists: neither the table nor rows with the same key. One is a query
+    for the numbers of restored and skipped rows. `database` must give bytes that are not UTF-8 as
+    surrogates.
+
+    Raises LookupError with a message if the file does not have the table, or if it is a virtual one
+    or a view.
     """
     rows = database.execute(
         "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
@@ -52,14 +59,74 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     columns = database.execute(f"PRAGMA table_xinfo({name})").fetchall()
     # A row of table_xinfo has the name at index 1, `pk` at 5, and `hidden` at 6.
     names = [quoted(column[1]) for column in columns if column[6] not in _GENERATED]
-    if not any(column[5] for column in columns):  # without a primary key, rows have only numbers
+    keys = [quoted(column[1]) for column in columns if column[5]]
+    if not keys:  # without a primary key, rows have only numbers
         taken = {column[1].lower() for column in columns}
-        names += [each for each in ("rowid", "_rowid_", "oid") if each not in taken][:1]
+        keys = [each for each in ("rowid", "_rowid_", "oid") if each not in taken][:1]
+        names += keys
+    keys = keys or names
 
-    head = f"INSERT OR IGNORE INTO {name} ({', '.join(names)}) VALUES\n"
+    def lacks(condition: str) -> str:
+        return f"NOT EXISTS (SELECT 1 FROM main.{name} AS live WHERE {condition})"
+
+    primary = next(_unique_indexes(database, table, is_primary=True), dict.fromkeys(keys, "BINARY"))
+    same_key = _comparison(primary, "IS")
+    same_values = _comparison(dict.fromkeys(names, "BINARY"), "IS")
+    missing = f"FROM {_OLD_ROWS} AS old WHERE {lacks(f'{same_key} AND {same_values}')}"
+
+    # ON CONFLICT alone would not do: BEFORE INSERT triggers also run for the rows that it skips.
+    conflicts = [same_key]
+    for index in _unique_indexes(database, table, is_primary=False):
+        if index.keys() <= set(names):
+            conflicts.append(_comparison(index, "="))
+
+    drops = [f"DROP TABLE IF EXISTS {each};" for each in (_OLD_ROWS, _MISSING)]
+    yield from drops  # a failed run may have left them on this connection
+    yield f"CREATE TABLE {_OLD_ROWS} ({', '.join(names)});"
+    yield from _old_rows(database, name, names)
+    yield f"CREATE TABLE {_MISSING} AS SELECT count(*) AS total {missing};"
+    # One statement, because a row may refer to a later one.
+    yield (
+        f"INSERT INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
+        f" WHERE {' AND '.join(map(lacks, conflicts))} ON CONFLICT DO NOTHING;"
+    )
+    yield (
+        'SELECT changes() AS restored, total - changes() AS "skipped: key taken, or row changed",'
+        ' low AS "from key", high AS "to key"'
+        f" FROM {_MISSING} LEFT JOIN (SELECT min({keys[0]}) AS low, max({keys[0]}) AS high"
+        f" {missing}) ON total > changes();"
+    )
+    yield from drops
+
+
+def _unique_indexes(
+    database: sqlite3.Connection, table: str, *, is_primary: bool
+) -> Iterator[dict[str, str]]:
+    """Yield the collations, by quoted column, of each unique index without expressions or WHERE."""
+    indexes = database.execute(
+        "SELECT name FROM pragma_index_list(?)"
+        """ WHERE "unique" AND NOT partial AND (origin = 'pk') = ?""",
+        [table, is_primary],
+    )
+    for index in indexes.fetchall():
+        query = "SELECT name, coll FROM pragma_index_xinfo(?) WHERE key"
+        collations = dict(database.execute(query, index))
+        if None not in collations:
+            yield {quoted(column): quoted(collation) for column, collation in collations.items()}
+
+
+def _comparison(collations: dict[str, str], operator: str) -> str:
+    """Return SQL that compares some columns of the rows `live` and `old`."""
+    live = ", ".join(f"live.{column}" for column in collations)
+    old = ", ".join(f"old.{column} COLLATE {each}" for column, each in collations.items())
+    return f"({live}) {operator} ({old})"
+
+
+def _old_rows(database: sqlite3.Connection, name: str, names: list[str]) -> Iterator[str]:
+    head = f"INSERT INTO {_OLD_ROWS} VALUES\n"
     lines: list[str] = []
     size = 0
-    for row in database.execute(f"SELECT {', '.join(names)} FROM {name}"):  # noqa: S608 - quoted
+    for row in database.execute(f"SELECT {', '.join(names)} FROM {name}"):
         lines.append(f"({','.join(map(_literal, row))})")
         size += len(lines[-1])
         if size >= _MAX_STATEMENT:

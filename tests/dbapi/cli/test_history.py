@@ -79,6 +79,68 @@ def test_rows_without_a_key_are_restored_only_once(run, url):
     assert execute(url, "SELECT * FROM t ORDER BY a") == [(1, 1), (1, 1), (2, 5)]
 
 
+def restore_table(run, url, *changes):
+    """Make some changes, and run the script for the table `t` as it was before them."""
+    text = run("restore", url, "--at", "now", "--table", "t").stdout
+    execute(url, *changes)
+    return run("sql", url, "--transaction", "--format", "csv", text=text)
+
+
+def test_table_restore_reports_skipped_rows_and_fires_no_trigger_for_them(run, url):
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, name COLLATE NOCASE UNIQUE ON CONFLICT REPLACE)",
+        "INSERT INTO t VALUES (1, 'kept'), (2, 'lost'), (3, 'key'), (4, 'name'), (5, 'case')",
+    )
+    done = restore_table(
+        run,
+        url,
+        "DELETE FROM t WHERE id > 1",
+        "INSERT INTO t VALUES (3, 'new'), (5, 'CASE'), (6, 'NAME')",
+        "CREATE TABLE fired (id)",
+        "CREATE TRIGGER note BEFORE INSERT ON t BEGIN INSERT INTO fired VALUES (new.id); END",
+    )
+    assert done.stdout.splitlines()[1:] == ["1,3,3,5"], done.stderr
+    rows = dict(execute(url, "SELECT * FROM t"))
+    assert rows == {1: "kept", 2: "lost", 3: "new", 5: "CASE", 6: "NAME"}
+    assert execute(url, "SELECT id FROM fired") == [(2,)]
+
+
+def test_table_restore_does_not_count_a_row_as_skipped_that_its_trigger_changes(run, url):
+    execute(
+        url,
+        "CREATE TABLE t (id PRIMARY KEY, version) WITHOUT ROWID",
+        "INSERT INTO t VALUES ('a', 0)",
+        "CREATE TRIGGER touch AFTER INSERT ON t BEGIN UPDATE t SET version = 1; END",
+    )
+    assert restore_table(run, url, "DELETE FROM t").stdout.splitlines()[1:] == ["1,0,,"]
+
+
+def test_table_restore_fails_for_a_row_that_breaks_a_check(run, url):
+    execute(url, "CREATE TABLE t (a)", "INSERT INTO t VALUES (1), (-1)")
+    done = restore_table(run, url, "DROP TABLE t", "CREATE TABLE t (a CHECK (a > 0))")
+    assert done.exit_code != exit_status.DONE
+    assert "CHECK constraint failed" in done.stderr
+    assert execute(url, "SELECT * FROM t") == []
+
+
+def test_table_restore_accepts_a_row_whose_parent_comes_much_later(run, url):
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, parent REFERENCES t, pad)",
+        "INSERT INTO t VALUES (1, 2, zeroblob(70000)), (2, NULL, NULL)",
+    )
+    done = restore_table(run, f"{url}?foreign_keys=true", "DELETE FROM t")
+    assert execute(url, "SELECT id, parent FROM t") == [(1, 2), (2, None)], done.stderr
+
+
+def test_restore_warns_that_only_the_last_table_counts(run, orders):
+    done = run("restore", orders, "--at", "now", "--table", "users", "--table", "orders")
+    assert done.exit_code == exit_status.DONE
+    assert "only the last --table, 'orders', has an effect" in done.stderr
+    assert done.stdout.startswith("CREATE TABLE IF NOT EXISTS orders")
+
+
 def test_table_restore_preserves_unusual_values_and_the_sequence(run, url):
     """Also those that SQL text, a pipe or a terminal would change; and keys stay used."""
     execute(
