@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 
 import pytest
 
@@ -22,7 +23,8 @@ from dqlite_dbapi import (
 )
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.restore import restore_file, survey
+from dqlite_node.archive.commit_states import last_entry
+from dqlite_node.archive.restore import member_histories, restore_file, survey
 from tests.faults.lost_entries import PATIENCE, depose
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
@@ -256,6 +258,97 @@ def test_batched_bulk_changes_share_one_log_entry_and_one_history_record(scene, 
     assert one(reader, "SELECT dqlite_index()") == before + 2
     own = [each for each in survey(reader.options).landmarks if each.database == scene.database]
     assert [(each.rows, each.kind) for each in own] == [listed]
+
+
+BULK_SCHEMA = f"""
+CREATE TABLE parent (id INTEGER PRIMARY KEY, a);
+CREATE TABLE child (parent REFERENCES parent ON DELETE CASCADE, a);
+CREATE TRIGGER spread AFTER UPDATE ON parent BEGIN UPDATE child SET a = new.a; END;
+INSERT INTO parent VALUES (1, 0);
+INSERT INTO child SELECT 1, 0 FROM json_each('{[0] * 98}');
+"""
+ADD_CHILD = "INSERT INTO child VALUES (1, ?)"
+#: Each changes 99 rows.
+BULK_CHANGES = {
+    "cascade": lambda db: db.execute("DELETE FROM parent"),
+    "trigger": lambda db: db.execute("UPDATE parent SET a = 1 RETURNING a").fetchall(),
+    "many": lambda db: db.executemany(ADD_CHILD, [[1]] * 99),
+}
+
+
+def single_entries(scene, write):
+    """Return `is_single` of the entries of four queued commits. `write` makes the third, row 3."""
+    first, second, fourth = (scene.open() for _ in range(3))
+    before = one(first, "SELECT dqlite_index()")
+
+    scene.freeze()
+    calls = [scene.insert_later(first, 1), scene.insert_later(second, 2), scene.later(write)]
+    scene.wait_for_row(3)
+    calls.append(scene.insert_later(fourth, 4))
+    scene.thaw()
+    for call in calls:
+        call.result()
+
+    with member_histories(first.options) as (follower, *_):
+        entries = follower.transactions(before)
+        return [each.is_single for each in entries if each.database == scene.database]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", BULK_CHANGES)
+def test_a_commit_of_100_rows_has_an_entry_of_its_own(scene, change):
+    writer = scene.open(autocommit=False, foreign_keys=True)
+    scene.open().executescript(BULK_SCHEMA)
+
+    def write():
+        BULK_CHANGES[change](writer)
+        writer.execute("INSERT INTO t (id) VALUES (3)")
+        writer.commit()
+
+    assert single_entries(scene, write) == [True] * 4
+
+
+@pytest.mark.slow
+def test_the_statements_of_a_batch_count_together(scene):
+    writer = scene.open()
+    writer.executescript(BULK_SCHEMA)
+    batch = [(ADD_CHILD, [1])] * 99 + [("INSERT INTO t (id) VALUES (3)", [])]
+    assert single_entries(scene, partial(writer.execute_batch, batch)) == [True] * 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("rows", "expected"), [(99, [True, False]), (100, [True] * 4)])
+@pytest.mark.parametrize("is_replayed", [False, True])
+def test_rows_count_once_and_only_for_their_own_commit(scene, rows, expected, is_replayed):
+    writer = scene.open()
+    writer.executescript(BULK_SCHEMA)
+    insert = partial(writer.executemany, "INSERT INTO t (id) VALUES (?)")
+    keys = [[3], *([-number] for number in range(1, rows))]
+    if is_replayed:  # the earlier commits change its page
+        writer.execute("BEGIN /*concurrent*/ DEFERRED /*unordered*/ TRANSACTION")
+        insert(keys[1:])
+        scene.open().execute("INSERT INTO t (id) VALUES (0)")
+
+    def write():
+        insert(keys[:1] if is_replayed else keys)
+        writer.commit()
+
+    assert single_entries(scene, write) == expected
+
+
+@pytest.mark.slow
+def test_last_entry_waits_for_the_commits_before_the_write_lock(scene):
+    holder, first, second = (scene.open() for _ in range(3))
+    before = one(holder, "SELECT dqlite_index()")
+
+    scene.freeze()
+    scene.insert_later(first, 1)
+    scene.insert_later(second, 2)
+    holder.execute("BEGIN IMMEDIATE")
+    entry = scene.later(last_entry, holder)
+    assert not wait([entry], CHANCE).done
+    scene.thaw()
+    assert entry.result() >= before + 2
 
 
 @pytest.mark.slow

@@ -71,6 +71,11 @@ def test_a_commit_does_not_wait_for_a_short_queue(count_entries):
     assert count_entries(WRITE, others=1) >= 2
 
 
+def test_a_commit_of_100_rows_does_not_join_a_waiting_commit(count_entries):
+    bulk = f"INSERT INTO t (a) SELECT key FROM json_each('{[0] * 100}')"
+    assert count_entries(encode(Request.EXEC_SQL, 0, bulk, ()), others=4) >= 2
+
+
 def test_a_change_of_the_schema_does_not_join_a_waiting_commit(raw, count_entries):
     raw.execute("CREATE TABLE old (a)")
     assert count_entries(encode(Request.EXEC_SQL, 0, "DROP TABLE old", ()), others=4) >= 2

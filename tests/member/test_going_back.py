@@ -13,6 +13,7 @@ from dqlite_dbapi import Error, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
+from dqlite_node.archive.commit_states import first_commit_after
 from dqlite_node.archive.objects import decode_segment
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member, survey
@@ -96,6 +97,26 @@ def test_state_before_each_step_of_a_migration_can_be_restored(folder, tmp_path)
     restore_member(str(folder), tmp_path / "new", address, Stamp(landmarks[1].at - 1))
     with Node(address, tmp_path / "new"), opened([address]) as connection:
         assert connection.execute("SELECT * FROM t").fetchall() == states[1]
+
+
+def test_history_and_archive_record_single_commits_also_of_large_transactions(folder):
+    with LocalCluster(1, archive=folder, kept_log=KEPT) as cluster:
+        with opened(cluster.addresses) as connection:
+            fill(connection, 200)
+            for _ in range(60):
+                connection.execute(f"{CHANGE} WHERE k <= 40")
+        eventually(lambda: list(cluster.members[0].data_dir.glob("history/*.log")))
+
+        source = parse(cluster.addresses, "app")
+        landmarks = sorted(survey(source, limit=100).landmarks)
+        for gen in (0, 8, 60):  # in chunks, in a packed segment, and in the log
+            with first_commit_after(source, Stamp(landmarks[gen].at - 1)) as states:
+                assert states.is_single
+                with closing(sqlite3.connect(states.after)) as after:
+                    assert after.execute(LOOK).fetchall() == [(0, gen, 200)]
+
+    kinds = {(each.commits, each.is_single) for each in archived(folder) if each.database == "app"}
+    assert kinds == {(True, True), (False, False)}
 
 
 @pytest.mark.release

@@ -12,7 +12,7 @@ from typing import IO, NamedTuple
 from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.wire.log import PAGE, ChunkTracker, MissingChunks, Transaction
-from dqlite_node.archive.restore_points import Stamp, ambiguous
+from dqlite_node.archive.restore_points import Stamp, ambiguous, timestamp_of
 from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import SKEW, Ambiguous, Timeline
@@ -169,16 +169,10 @@ class Builder:
         return other
 
     def set_target(self, until: int, timeline: Timeline) -> int:
-        """Convert the target, a time in microseconds since 1970 or a `Stamp`, to a timestamp.
-
-        Raises ArchiveError if a clock jump has made the time ambiguous.
-        """
+        """Note the target of the restore, and return its timestamp: see `timestamp_of`."""
         self.timeline = timeline
         self._is_exact = isinstance(until, Stamp)
-        try:
-            return until if self._is_exact else timeline.timestamp(until, self._began)
-        except Ambiguous as error:
-            raise ambiguous(error) from None
+        return timestamp_of(until, timeline, self._began)
 
     @property
     def time(self) -> float:

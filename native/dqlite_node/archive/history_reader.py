@@ -9,6 +9,7 @@ Every file is verified by its checksums. Damage is an error only if the restore 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import pairwise
@@ -248,6 +249,40 @@ class MemberHistory:
     def _too_old(self) -> ArchiveError:
         limit = self._limit()
         return ArchiveError(f"{TOO_OLD}: {limit}" if limit else TOO_OLD, hint=HISTORY_HINT)
+
+    # --- reading the log --------------------------------------------------------------------------
+
+    def timeline(self) -> Timeline:
+        """Return what converts between times and the timestamps of this history."""
+        return self._scan()[0]
+
+    def checkpoint_before(self, timestamp: int) -> int:
+        """Return an entry after which the log has all that was committed after `timestamp`.
+
+        That entry is never within a large transaction. Raises ArchiveError if the history does not
+        reach so far.
+        """
+        state = read_checkpoint(self._files)
+        if state.index and state.at <= timestamp:
+            return state.index
+
+        def is_early_enough(undo: _UndoFile) -> bool:
+            meta, _ = read_undo(self._files, undo.name)
+            return CheckpointRecord.of(meta["mark"]).at <= timestamp
+
+        chain = self._undo_chain(state, self._files.names())
+        with suppress(FileNotFoundError):  # the oldest files are deleted now and then
+            position = bisect_left(chain, True, key=is_early_enough)
+            if position < len(chain):
+                return chain[position].first
+        if not self._begins_before(timestamp):
+            raise self._too_old()
+        return 0
+
+    def transactions(self, after: int) -> Iterator[Transaction]:
+        """Yield the transactions that follow an entry. Raises the errors of `LogScan`."""
+        for batch in LogScan(self._files, after):
+            yield from batch
 
     # --- looking at all of it ---------------------------------------------------------------------
 

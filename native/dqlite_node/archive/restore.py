@@ -46,6 +46,7 @@ from dqlite_node.data.verification_result import read_copy_status
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")
+H = TypeVar("H", bound="History")
 NO_DATABASE = "there was no database at that time"
 _FIRST_TERM = 1
 _PRIVATE_ADDRESS = f"{PRIVATE}restored"  #: its first start chooses the real one
@@ -104,6 +105,15 @@ def open_histories(
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
 
+    with member_histories(source, longest_first=longest_first) as histories:
+        yield list(histories)
+
+
+@contextmanager
+def member_histories(
+    source: Options, *, longest_first: bool = False
+) -> Iterator[list[MemberHistory]]:
+    """Open the histories of a running cluster's voters and standbys; see `open_histories`."""
     with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
         client.wait_for_serving_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
@@ -207,7 +217,7 @@ def periods(source: Options | str, key_file: str | None = None, limit: int = 20)
 
     with open_histories(source, key_file, longest_first=True) as histories:
         try:
-            return _try_each(histories, intact_periods)
+            return try_each(histories, intact_periods)
         except Error:
             if not incomplete:
                 raise
@@ -261,7 +271,7 @@ def restore_file(
         return _restored(builder, size)
 
     with open_histories(source, key_file) as histories:
-        return _try_each(histories, restore)
+        return try_each(histories, restore)
 
 
 def restore_member(
@@ -292,12 +302,12 @@ def restore_member(
         restoring(directory, wants_subfolder=not address) as folder,
         open_histories(source, key_file) as histories,
     ):
-        return _try_each(histories, restore)
+        return try_each(histories, restore)
 
 
 def _build(history: History, until: float, files: RestoreFiles, *, verify: bool) -> Builder:
     with closing(Builder(files.open_sink, files.drop_sink, files.path, verifies=verify)) as builder:
-        history.restore(_microseconds(until), builder)
+        history.restore(microseconds(until), builder)
     return builder
 
 
@@ -316,7 +326,7 @@ def _restore_all(
         for number, name in enumerate(names):
             _write_sums(files.paths[name].rename(base / str(number)))
     if not set(names) - {MEMBERS_DATABASE}:
-        raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
+        raise NeverExisted(NO_DATABASE, hint=HISTORY_HINT)
 
     identity = Identity(generate_id(), address, int(Role.VOTER))
     last = max(builder.reached.entry, 1)
@@ -348,17 +358,17 @@ def _write_sums(path: Path) -> None:
     write_file(path.with_name(f"{path.name}.sums"), sums)
 
 
-class _NoSuchDatabase(ArchiveError):
-    """The database did not exist at the target time, so no other member needs to be tried."""
+class NeverExisted(ArchiveError):
+    """The wanted database or commit did not exist, so no other member needs to be tried."""
 
 
-def _try_each(histories: list[History], call: Callable[[History], T]) -> T:
+def try_each(histories: list[H], call: Callable[[H], T]) -> T:
     """Return the first successful result of `call`; or raise the most informative error."""
     problems: list[Error] = []
     for history in histories:
         try:
             return call(history)
-        except _NoSuchDatabase:
+        except NeverExisted:
             raise
         except Error as error:
             problems.append(error)
@@ -381,16 +391,17 @@ def _chosen(builder: Builder, database: str | None) -> str:
     if database in names or (database is None and len(names) == 1):
         return database or names[0]
     if not names:
-        raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
+        raise NeverExisted(NO_DATABASE, hint=HISTORY_HINT)
 
     more = f" and {len(names) - _MAX_NAMED:,} more" if len(names) > _MAX_NAMED else ""
     listing = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
     if database is None:
-        raise _NoSuchDatabase(f"name one database; {listing}", hint="use database='NAME'")
-    raise _NoSuchDatabase(f"there was no database {database!r}; {listing}")
+        raise NeverExisted(f"name one database; {listing}", hint="use database='NAME'")
+    raise NeverExisted(f"there was no database {database!r}; {listing}")
 
 
-def _microseconds(seconds: float) -> int:
+def microseconds(seconds: float) -> int:
+    """Convert a time in seconds for `History.restore`; a `Stamp` stays as it is."""
     return seconds if isinstance(seconds, Stamp) else round(seconds * 1e6)
 
 

@@ -28,6 +28,18 @@ def show_stamp(timeline: Timeline, timestamp: int) -> str:
     return str(Stamp(timestamp)) if wall_time is None else format_time(wall_time / 1e6)
 
 
+def timestamp_of(point: int, timeline: Timeline, present: int) -> int:
+    """Convert a time in microseconds since 1970, or a `Stamp`, to a timestamp.
+
+    `present`: by this machine's clock. Raises ArchiveError if a clock jump has made the time
+    ambiguous.
+    """
+    try:
+        return point if isinstance(point, Stamp) else timeline.timestamp(point, present)
+    except Ambiguous as error:
+        raise ambiguous(error) from None
+
+
 def duration(microseconds: int) -> str:
     """Return a length of time in round figures, without its sign."""
     seconds = abs(microseconds) / 1e6

@@ -43,7 +43,7 @@ static bool expects_more(const struct line *line, const struct connection *c)
 {
 	const struct batch *batch = line->last;
 	uint32_t pages_per_commit = batch->pages / batch->commits;
-	if (line->keeper != NULL || batch->pages + pages_per_commit > MAX_PAGES) {
+	if (line->keeper != NULL || batch->is_bulk || batch->pages + pages_per_commit > MAX_PAGES) {
 		return false;
 	}
 	if (now_ms() < line->store->gathers_from) { /* writers that read the last commit would only get it later */

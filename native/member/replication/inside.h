@@ -229,9 +229,9 @@ int remove_obsolete(struct store *s);
 /* Where an entry has its stamp, behind the name of its database; NULL if it changes no pages. */
 char *time_of(const struct raft_buffer *entry);
 /* Mark an entry that this member, the leader, is about to write, with `changed_by` and `changed_rows` of its transaction; or take
- * note of the time of one that is applied.
+ * note of the time of one that is applied. `is_single`: the entry ends exactly one commit.
  */
-void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 changed_rows);
+void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 changed_rows, bool is_single);
 void read_stamp(const struct raft_buffer *entry);
 /* No later transaction gets an earlier time. */
 void note_time(uint64_t time);

@@ -14,6 +14,7 @@
 
 enum {
 	KINDS = 2, /* offsets in an entry; 1 has its type */
+	SINGLE = 3,
 	ROWS = 4,
 	NAME = 8,
 	FRAMES = 2, /* the type that changes pages */
@@ -59,6 +60,7 @@ void forget_rows(struct connection *c)
 {
 	c->commit->changed_by = 0;
 	c->commit->changed_rows = 0;
+	c->commit->changes_before = sqlite3_total_changes64(c->db);
 }
 
 static int64_t read_clock(clockid_t clock)
@@ -96,7 +98,7 @@ static unsigned advance(void)
 	return elapsed;
 }
 
-void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 changed_rows)
+void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 changed_rows, bool is_single)
 {
 	char *at = time_of(entry);
 	uint32_t rows = changed_rows > UINT32_MAX ? UINT32_MAX : (uint32_t)changed_rows;
@@ -106,6 +108,7 @@ void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 
 	memcpy(at + OFFSET + 5, (char *)&offset + 4, 3);
 	char *content = entry->base;
 	content[KINDS] = (char)(kinds / ACTION_DELETE | elapsed);
+	content[SINGLE] = is_single;
 	memcpy(content + ROWS, &rows, sizeof rows);
 }
 

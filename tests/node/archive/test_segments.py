@@ -18,7 +18,7 @@ from dqlite_node.archive.history_reader import TOO_OLD
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.output_files import RestoreFiles
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import _try_each, survey
+from dqlite_node.archive.restore import survey, try_each
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data.base.database_file import DatabaseFile
@@ -212,7 +212,7 @@ def test_restore_error_names_kept_history_if_any_member_reports_that_limit(place
         raise ArchiveError(message)
 
     with pytest.raises(ArchiveError, match="kept_history"):
-        _try_each(refusals, refuse)
+        try_each(refusals, refuse)
 
 
 def test_transaction_larger_than_the_history_limit_is_reported_as_the_cause(small, log, caplog):

@@ -25,6 +25,9 @@ _NONCE = 12  #: bytes
 _KEY = 32  #: bytes
 _CLOCKS = "clocks"
 _CHUNKS = "places"
+#: The entries that have one commit. They are listed by index, not by position, because earlier
+#: releases copy the unknown keys of one segment into a merged one.
+_SINGLE = "single"
 #: Stored as the kind of a transaction's chunk. Earlier releases would apply the chunk as a whole
 #: transaction; they fail at this text instead, and show it.
 _CHUNK_KIND = "a large transaction, which needs a later release of dqlite-python"
@@ -154,6 +157,8 @@ class PackedSegment(NamedTuple):
             head[_CLOCKS] = clocks
         if any(each.chunk for each in self.transactions):
             head[_CHUNKS] = [(e.chunk, e.commits, int(e.kind)) for e in self.transactions]
+        if single := [each.entry for each in self.transactions if each.is_single]:
+            head[_SINGLE] = single
 
         text = json.dumps({**head, "transactions": rows}, separators=(",", ":"))
         return [text.encode(), b"\n", *(each[3] for each in pages)]
@@ -177,13 +182,13 @@ class PackedSegment(NamedTuple):
             pages[order][number] = view[start : start + PAGE]
 
         chunks = head.pop(_CHUNKS, None) or [(0, True, row[3]) for row in rows]
+        single = set(head.pop(_SINGLE, ()))
         transactions = []
         for row, own, (chunk, commits, kind) in zip(rows, pages, chunks, strict=True):
             index, at, changed, _, database, size, _ = row
             fields = (size, index, at, changed, Kind(kind))
-            transactions.append(
-                Transaction(databases[database], own, *fields, chunk=chunk, commits=commits)
-            )
+            commit = {"chunk": chunk, "commits": commits, "is_single": index in single}
+            transactions.append(Transaction(databases[database], own, *fields, **commit))
 
         for order, (offset, elapsed) in enumerate(head.pop(_CLOCKS, ())):
             if offset or elapsed:
