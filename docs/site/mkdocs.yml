@@ -95,6 +95,7 @@ nav:
       - how-to/coming-from-postgresql.md
       - how-to/migrate-from-other-drivers.md
   - Deploy:
+      - how-to/go-live.md
       - how-to/directory.md
       - how-to/app.md
       - how-to/services.md

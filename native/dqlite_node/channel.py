@@ -168,6 +168,5 @@ def in_use(directory: str | os.PathLike[str]) -> errors.NodeStartError:
         f"data directory {directory} is in use by another member",
         hint="connect to that member's address, as dqlite://ADDRESS/DATABASE without `dir`; or stop"
         " it first. Only `App` and URLs with `dir` share a directory. Containers share only a"
-        " private member, of a release after 0.3.0. Another member of the cluster needs its own"
-        " directory",
+        " private member. Another member of the cluster needs its own directory",
     )

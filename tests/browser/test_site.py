@@ -52,6 +52,8 @@ def test_no_page_needs_the_internet(pages):
 def test_search_ranks_the_right_page_among_the_first_two(pages, tmp_path):
     questions = {
         "point-in-time": "go-back",
+        "continuous backup": "continuous-backup",
+        "production checklist": "go-live",
         "how do I add a column": "change-tables",  # little words
         "dropping columns": "change-tables",  # endings
         "restore from backup": "backup",  # before the API's `restore`
