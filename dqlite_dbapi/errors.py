@@ -363,6 +363,8 @@ class ErrorAttributes:
     NotSupportedError = NotSupportedError
 
 
+#: SQLite's generic code, mostly for a mistake in the statement. Members also use it for refusals.
+SQLITE_ERROR = 1
 NOT_LEADER = 10250
 LEADERSHIP_LOST = 10506
 #: Our members send it for a statement that they have ended (native/member/common/member.h).
@@ -418,7 +420,7 @@ _NAMES: dict[int, str] = {
 #: Classes by code. An extended code that is missing has the class of its primary code (low byte).
 _CLASSES: dict[int, type[Error]] = {
     0: ProgrammingError,
-    1: OperationalError,
+    SQLITE_ERROR: OperationalError,
     2: InternalError,
     5: Busy,
     9: ConnectionLost,
@@ -535,7 +537,7 @@ def from_failure(code: int, message: str, address: str | None = None) -> Error:
     """
     if code == LEADERSHIP_LOST:
         return ConnectionLost(message, code=code, address=address)
-    if code == 1 and message == _QUEUED_RETURNING:
+    if code == SQLITE_ERROR and message == _QUEUED_RETURNING:
         return Busy(_LOCKED, code=_BUSY, address=address)
     if code == _NOT_OPEN and message == "no database opened":
         hint = "the member has lost its leadership, or the database was removed"

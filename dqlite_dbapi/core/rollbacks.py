@@ -7,7 +7,7 @@ each later write by itself.
 from __future__ import annotations
 
 from dqlite_dbapi.core.transaction import Delivery, Transaction
-from dqlite_dbapi.errors import STATEMENT_ENDED, Error
+from dqlite_dbapi.errors import SQLITE_ERROR, STATEMENT_ENDED, Error
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql.statement import Statement, lookup
@@ -32,7 +32,7 @@ def notice_rollback(
         transaction.rolled_back(error, delivery)
         yield from send_despite_cancel(session, _ROLLBACK)
     except Error as failure:
-        if failure.code != 1:  # any other error leaves the member's state unknown
+        if failure.code != SQLITE_ERROR:  # any other error leaves the member's state unknown
             session.drop()
             transaction.lost(failure)
 

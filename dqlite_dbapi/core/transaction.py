@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
+    SQLITE_ERROR,
     Busy,
     ConnectionLost,
     Error,
@@ -84,7 +85,7 @@ def is_already_open(error: Error) -> bool:
 
     After BEGIN IMMEDIATE that transaction has the write lock, and keeps it: SQLite takes it first.
     """
-    return error.code == 1 and "within a transaction" in error.message
+    return error.code == SQLITE_ERROR and "within a transaction" in error.message
 
 
 #: Statements before which a transaction is begun if autocommit is off.

@@ -18,6 +18,7 @@ from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.drop_in.progress_handler import INTERRUPTED, calling_handler
 from dqlite_dbapi.drop_in.sqlite_limits import SettingsConnection
 from dqlite_dbapi.errors import (
+    SQLITE_ERROR,
     CommitUnknown,
     Deadlock,
     Error,
@@ -37,7 +38,6 @@ from dqlite_dbapi.types import Adapters, Converter, Converters, with_bytes
 from dqlite_dbapi.wire.params import NATIVE
 
 T = TypeVar("T")
-_SQLITE_ERROR = 1  # a mistake in the statement
 _WAS_WRITTEN = (
     "SELECT 1 FROM pragma_schema_version, pragma_user_version, pragma_application_id"
     " WHERE schema_version OR user_version OR application_id"
@@ -198,7 +198,7 @@ class ClusterExecutor(Executor):
         try:
             return (yield from super().execute(statement, params, implicit=implicit, **options))
         except Error as error:
-            if was_idle and error.code == _SQLITE_ERROR and "send" not in options:
+            if was_idle and error.code == SQLITE_ERROR and "send" not in options:
                 yield from self.rollback()
             raise
 

@@ -6,7 +6,7 @@ from sqlite3 import dbapi2 as sqlite3  # `sqlite3` itself may be ours
 from typing import Any
 
 from dqlite_dbapi.connection import Connection
-from dqlite_dbapi.errors import NotSupportedError, OperationalError
+from dqlite_dbapi.errors import SQLITE_ERROR, NotSupportedError, OperationalError
 from dqlite_dbapi.rowfactory import scalar_row
 from dqlite_dbapi.sql.statement import lookup
 
@@ -84,7 +84,7 @@ class SettingsConnection(Connection[Any]):
 
     def _check_parameter_count(self, sql: str) -> None:
         if self._max_parameters is not None and lookup(sql).slots > self._max_parameters:
-            raise OperationalError("too many SQL variables", code=1)
+            raise OperationalError("too many SQL variables", code=SQLITE_ERROR)
 
     def getconfig(self, op: int, /) -> bool:
         """Return a switch; `op`: one of SQLITE_DBCONFIG_*."""

@@ -16,7 +16,13 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.core.batch.script import Script
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
-from dqlite_dbapi.errors import DataError, InterfaceError, OperationalError, ProgrammingError
+from dqlite_dbapi.errors import (
+    SQLITE_ERROR,
+    DataError,
+    InterfaceError,
+    OperationalError,
+    ProgrammingError,
+)
 from dqlite_dbapi.loading import resumable
 from dqlite_dbapi.loading.resumable import START, YIELD_EVERY, LoadState, ResumableLoad, StateTable
 from dqlite_dbapi.loading.sqlite_source import Operation, RawText, Source, Table, literal
@@ -40,7 +46,6 @@ _RECORD = StateTable(
 _OBJECTS = "SELECT name, type FROM sqlite_master WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\'"
 #: A batch ends when it has this many bytes of values.
 _MAX_BYTES = 1 << 20
-_SQL_ERROR = 1  # the code of a statement that is wrong
 
 #: A statement, and the rows to run it for; None: it has no parameters.
 Step = tuple[str, list[Sequence[Any]] | None]
@@ -176,7 +181,7 @@ class Reader:
 
 def _with_statement(sql: str, error: OperationalError) -> OperationalError:
     """Add the statement to the message of an error that its text has caused."""
-    if (error.code or 0) & 0xFF == _SQL_ERROR:
+    if (error.code or 0) & 0xFF == SQLITE_ERROR:
         error.message += f", in {sql.strip()[:80]}"
     if error.message.startswith("no such collation"):
         error.hint = "members load collations when they start, with the option functions"

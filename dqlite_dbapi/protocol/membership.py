@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.errors import (
     COPY_TOO_OLD,
     READ_FOR_LEADER,
+    SQLITE_ERROR,
     Busy,
     Error,
     InternalError,
@@ -36,7 +37,6 @@ NOT_FOUND = 1002
 UNKNOWN_REQUEST = 1005
 _EMPTY = int(Response.EMPTY)
 _PAUSE = 0.1
-_REFUSED = 1  # SQLITE_ERROR: Raft cannot do it
 #: A member that stalls for one election timeout, some tenths of a second, misses the first.
 _MAX_TRANSFERS = 3
 
@@ -441,7 +441,7 @@ def assign(session: Session, member_id: int, role: Role) -> Flow[None]:
         try:
             yield from _change(session, encode(Request.ASSIGN, member_id, int(role)))
         except OperationalError as error:
-            if error.code != _REFUSED:
+            if error.code != SQLITE_ERROR:  # which means that Raft cannot do it
                 raise
 
             # Somebody else may have done it meanwhile.
@@ -488,7 +488,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
             yield from _change(session, encode_transfer(member_id, session.timeout))
             return
         except OperationalError as error:
-            if error.code != _REFUSED or not tries_left:
+            if error.code != SQLITE_ERROR or not tries_left:
                 raise
 
 

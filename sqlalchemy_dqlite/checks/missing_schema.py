@@ -14,17 +14,17 @@ from sqlalchemy.schema import Index
 from sqlalchemy.sql import visitors
 
 from dqlite_dbapi import Error, NotSupportedError
+from dqlite_dbapi.errors import SQLITE_ERROR
 
 if TYPE_CHECKING:
     from ..typing_aliases import Context, DriverArg
 
-_SQLITE_ERROR = 1
 _BUILT_IN = ("main", "temp")
 
 
 def raise_if_schema_is_missing(error: Error, context: Context | None) -> None:
     """Raise `NotSupportedError` if the failed statement names a schema that does not exist."""
-    if context is None or error.code is None or error.code & 0xFF != _SQLITE_ERROR:
+    if context is None or error.code is None or error.code & 0xFF != SQLITE_ERROR:
         return
     compiled = context.compiled
     if compiled is None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
-from dqlite_dbapi.errors import IntegrityError, OperationalError
+from dqlite_dbapi.errors import SQLITE_ERROR, IntegrityError, OperationalError
 from dqlite_dbapi.sql import Kind, Statement, quoted
 from dqlite_dbapi.sql.identifiers import fold, names_in
 
@@ -233,7 +233,9 @@ class BatchTracker:
             lost_in = self._rebuilt if old.is_always_lost else self._copied
             if fold(new.table) not in lost_in:
                 hint = f"it is UNIQUE, and the new one is not: drop it first. {OPT_OUT}"
-                raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
+                raise OperationalError(
+                    f"index {new.name} already exists", code=SQLITE_ERROR, hint=hint
+                )
 
         yield from replacing(old, new)
         if old is not None and old.meaning != new.meaning and not is_suspended(old.sql):

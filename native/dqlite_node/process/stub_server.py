@@ -18,7 +18,7 @@ from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
 from typing import Any
 
 from dqlite_dbapi import Error, OperationalError
-from dqlite_dbapi.errors import NOT_LEADER
+from dqlite_dbapi.errors import NOT_LEADER, SQLITE_ERROR
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
@@ -39,7 +39,6 @@ CHUNK = 4096
 _TEXT = 3
 _BLOB = 4
 _NULL = 5
-_FAILED = 1  # SQLITE_ERROR
 _WAITING = "this member is waiting for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
@@ -98,9 +97,9 @@ def _read_files(files: StubFiles, body: bytes) -> bytes | None:
             name, offset = decode_text(body, offset + WORD)  # after the types of the two values
             return _one_value(files.chunk(name, decode_u64(body, offset)[0]))
     except OperationalError as error:
-        return failure(error.code or _FAILED, error.message)
+        return failure(error.code or SQLITE_ERROR, error.message)
     except OSError as error:
-        return failure(_FAILED, f"the member cannot read its files: {error}")
+        return failure(SQLITE_ERROR, f"the member cannot read its files: {error}")
     return None
 
 
