@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import MutableMapping
+from collections.abc import Hashable, MutableMapping
 from weakref import WeakKeyDictionary
 
 from sqlalchemy.engine import Dialect
 
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util import log_once
 
-_logged: MutableMapping[Dialect, set[str]] = WeakKeyDictionary()
+_logged: MutableMapping[Dialect, set[Hashable]] = WeakKeyDictionary()
 
 
 def warn_once(
@@ -25,7 +25,5 @@ def warn_once(
     `covers`: the key of another warning, which this one makes needless.
     """
     logged = _logged.setdefault(dialect, set())
-    if (key or message) not in logged:
-        logged.update((key or message, covers))
-        # Not made at import: the `fileConfig` of Alembic's env.py disables the loggers that exist.
-        get_logger(f"sqlalchemy_dqlite.{topic}").warning("%s", message)
+    log_once.warn_once(f"sqlalchemy_dqlite.{topic}", "%s", message, key=key or message, seen=logged)
+    logged.add(covers)

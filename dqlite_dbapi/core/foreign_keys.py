@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 
 from dqlite_dbapi.core.leader_session import LeaderSession, program_pragma
 from dqlite_dbapi.core.transaction import EARLY_BEGIN_HINT
@@ -10,7 +10,7 @@ from dqlite_dbapi.errors import NotSupportedError
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import Statement, single_tokens
 from dqlite_dbapi.sql.statement import lookup
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.log_once import warn_once
 
 #: An SQL expression: whether a table of the database has a foreign key.
 HAS_FOREIGN_KEYS = (
@@ -19,7 +19,7 @@ HAS_FOREIGN_KEYS = (
 )
 _READ_SETTING = lookup("PRAGMA foreign_keys")
 #: The databases for which this process has warned; see `_database`.
-_warned: set[object] = set()
+_warned: set[Hashable] = set()
 
 
 def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[None]:
@@ -83,15 +83,17 @@ def _needs_warning(leader: LeaderSession) -> bool:
     return leader.options.has_sqlite_scheme and not has_chosen and _database(leader) not in _warned
 
 
-def _database(leader: LeaderSession) -> object:
+def _database(leader: LeaderSession) -> Hashable:
     return leader.options.dir or leader.options.addresses, leader.options.database
 
 
 def _warn(leader: LeaderSession) -> None:
-    _warned.add(_database(leader))
-    get_logger("dqlite_dbapi.connection").warning(
+    warn_once(
+        "dqlite_dbapi.connection",
         "foreign keys are on, unlike in sqlite3, and the database %r has some: DELETE, REPLACE and"
         " DROP TABLE may delete child rows. Add foreign_keys=false to the URL to behave as sqlite3"
         " does, or foreign_keys=true to say that they stay on",
         leader.options.database,
+        key=_database(leader),
+        seen=_warned,
     )

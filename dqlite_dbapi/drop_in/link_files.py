@@ -19,7 +19,6 @@ import re
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
@@ -27,6 +26,7 @@ from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.options.declaration import PATH_OPTIONS
 from dqlite_dbapi.util.escaping import get_logger, shell_words
+from dqlite_dbapi.util.log_once import warn_once
 from dqlite_dbapi.util.redaction import shown_url
 
 VARIABLE = "DQLITE_LINKS"
@@ -89,12 +89,18 @@ def _follow(file: Path) -> str | None:
     return named
 
 
-@cache  # once for each file: some programs connect for each request
 def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
+    """Warn once for each file, since some programs connect for each request."""
     if is_ignored:
-        _log.warning("the content of %s is ignored: the file is a link to %s", file, shown_url(url))
+        warn_once(
+            _log.name,
+            "the content of %s is ignored: the file is a link to %s",
+            file,
+            shown_url(url),
+        )
         return
-    _log.warning(
+    warn_once(
+        _log.name,
         "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
         " if that is intended, run `rm -f %s`",
         file,

@@ -20,7 +20,7 @@ from dqlite_dbapi.options.names import (
 )
 from dqlite_dbapi.options.url import Target, interpret, split_url
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.log_once import warn_once
 from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
 _CACHEABLE = frozenset({str, int, float, DefaultSeconds, bool, type(None)})
@@ -272,11 +272,11 @@ def _build(
     return options
 
 
-@lru_cache(maxsize=64)  # once, not for each connection of a pool
 def _warn_of_factory(factory: str) -> None:
     """Log that `factory` is ignored. It cannot be refused, since earlier releases accepted it."""
     if factory != "<class 'sqlite3.Connection'>":  # the default of `sqlite3`
-        get_logger("dqlite_dbapi").warning(
+        warn_once(
+            "dqlite_dbapi",
             "factory=%s has no effect: use row_factory, or wrap the connection; a subclass of"
             " sqlite3.Connection works with dqlite_dbapi.sqlite3",
             factory,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
+
 from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.statement_hooks import Steps, set_pragma
 from dqlite_dbapi.errors import IntegrityError
 from dqlite_dbapi.sql import Kind, Statement
+from dqlite_dbapi.util.log_once import warn_once
 
 from ..schema_changes.log import log
 from ..schema_changes.statement_effects import Effects, direct_effects
@@ -32,7 +35,7 @@ class ForeignKeyGuard:
         #: unless the current one has its own.
         self._last_pragma: bool | None = None
         self._inherited: bool | None = None
-        self._has_warned = False
+        self._warned: set[Hashable] = set()  # in the current revision
         self.orphans = OrphanCheck()
         self.parents = ReparentingCheck(executor)  #: for the open transaction
         self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
@@ -61,7 +64,7 @@ class ForeignKeyGuard:
         """Check keys as if the revision ran alone, but remember the PRAGMA of an earlier one."""
         self.are_wanted = bool(self.are_enforced)
         self._inherited = self._last_pragma
-        self._has_warned = False
+        self._warned.clear()
 
     def end_run(self) -> None:
         """Forget the PRAGMAs of a run's revisions."""
@@ -94,15 +97,16 @@ class ForeignKeyGuard:
         return cascades
 
     def _warn_of_cascade(self, *, runs: bool) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "ON DELETE and ON UPDATE %s for a statement of '%s', after an earlier revision has"
-                " switched foreign keys %s: to choose, set PRAGMA foreign_keys in this revision",
-                "run" if runs else "do not run",
-                self._progress.current,
-                "on" if self._inherited else "off",
-            )
+        warn_once(
+            log.name,
+            "ON DELETE and ON UPDATE %s for a statement of '%s', after an earlier revision has"
+            " switched foreign keys %s: to choose, set PRAGMA foreign_keys in this revision",
+            "run" if runs else "do not run",
+            self._progress.current,
+            "on" if self._inherited else "off",
+            key="cascade",
+            seen=self._warned,
+        )
 
     def read_schema(self) -> Steps[Schema]:
         """Return the schema as the open transaction sees it."""

@@ -8,7 +8,7 @@ so as late and as seldom as it can, since it may be a dry run: it answers most q
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Any
 
 from alembic.util import CommandError
@@ -17,6 +17,7 @@ from dqlite_dbapi.core.statement_hooks import Steps
 from dqlite_dbapi.core.transaction import begins_with_lock, may_change_data
 from dqlite_dbapi.sql import Kind, Statement, single_tokens
 from dqlite_dbapi.sql.identifiers import tables_in
+from dqlite_dbapi.util.log_once import warn_once
 
 from ..schema_changes.log import log
 from ..schema_changes.statement_effects import direct_effects
@@ -38,7 +39,7 @@ class SecondConnections:
     def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], Any]) -> None:
         self._supervisor = supervisor
         self._run = run
-        self._logged: set[str] = set()
+        self._logged: set[Hashable] = set()
 
     def admit(self, statement: Statement, *, locks: bool, is_alike: bool) -> bool:
         """Commit, warn or raise `CommandError` before a statement that SQLAlchemy sends.
@@ -216,9 +217,7 @@ class SecondConnections:
             self._warn_once(f"{who} {problem}: in a revision, {_USE_BIND}")
 
     def _warn_once(self, message: str) -> None:
-        if message not in self._logged:
-            self._logged.add(message)
-            log.warning("%s", message)
+        warn_once(log.name, "%s", message, seen=self._logged)
 
 
 def _already_exists(sql: str) -> Steps[bool]:

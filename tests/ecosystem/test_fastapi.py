@@ -9,7 +9,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import ConnectionPool
 from dqlite_dbapi.aio import AsyncConnectionPool
-from dqlite_dbapi.core.pool import _warn_once
+from dqlite_dbapi.util import log_once
 from tests.support.components import need
 
 pytestmark = pytest.mark.programs
@@ -168,7 +168,7 @@ def test_a_dependency_on_the_pool_may_reject_the_request_at_its_end(service):
 
 
 def test_pool_dependency_used_outside_fastapi_warns_once_about_late_commits(service, caplog):
-    _warn_once.cache_clear()
+    log_once._seen_in_process.clear()
     with ConnectionPool(service.other.options, min_size=0, max_size=1) as pool:
         for value in (1, 2):
             for db in pool():
