@@ -29,6 +29,8 @@ class ResultStream:
 
     A session can do only one thing at a time. So call `drain` before you use it, if `is_open`.
     `session` is the connection's current one.
+
+    Fields that must agree are assigned in one statement, so that Ctrl-C cannot split them.
     """
 
     __slots__ = ("_flush", "_result", "_transaction", "is_open", "session")
@@ -43,7 +45,7 @@ class ResultStream:
 
     def begin(self, result: RowBuffer) -> None:
         """Remember that more chunks of `result` are to come."""
-        self._result, self.is_open = weakref.ref(result), True  # Ctrl-C must not split these
+        self._result, self.is_open = weakref.ref(result), True
 
     def end(self) -> None:
         """Forget the open result or the unsent rows."""
@@ -66,7 +68,7 @@ class ResultStream:
 
     def hook_flush(self, flush: Callable[[], Flow[None]]) -> None:
         """Have `flush`, which sends the rows of executemany, run before the next statement."""
-        self._flush, self.is_open = flush, True  # Ctrl-C must not split these
+        self._flush, self.is_open = flush, True
 
     def unhook_flush(self, flush: Callable[[], Flow[None]]) -> None:
         """Undo `hook_flush`, unless another one has been hooked since."""

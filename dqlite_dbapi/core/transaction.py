@@ -189,7 +189,10 @@ class Loss:
 
 
 class Transaction:
-    """State of the transaction on one connection, updated with each statement."""
+    """State of the transaction on one connection, updated with each statement.
+
+    Fields that must agree are assigned in one statement, so that Ctrl-C cannot split them.
+    """
 
     __slots__ = (
         *("deadline", "is_committing", "is_internal", "may_have_written", "opening", "savepoints"),
@@ -313,10 +316,9 @@ class Transaction:
         """Record that the server has executed `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
-            # One statement, so that Ctrl-C cannot split it.
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
-            self.is_assumed, self.lost_commit = False, None  # Ctrl-C must not split these
+            self.is_assumed, self.lost_commit = False, None
             self.has_write_lock = begins_with_lock(statement)
             self.is_concurrent = statement.text.startswith(BEGIN_CONCURRENT)
             self.preamble = () if self.has_write_lock else (statement,)
@@ -326,7 +328,6 @@ class Transaction:
             self.ended()
         elif kind is Kind.SAVEPOINT:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
-                # One statement, so that Ctrl-C cannot split it.
                 self.state, self.opening = TransactionState.OPEN, statement
                 self.may_have_written = self.has_work = self.is_committing = False
                 self.is_assumed = False
@@ -347,19 +348,16 @@ class Transaction:
 
     def locked(self) -> None:
         """Record that the open transaction has taken the write lock, and keeps it to its end."""
-        # One statement, so that Ctrl-C cannot split it.
         self.has_write_lock, self.is_concurrent, self.preamble = True, False, ()
 
     def ended(self) -> None:
         """Record that no transaction is open any more."""
         loss = None if self.state is TransactionState.LOST else self.loss
-        # One statement, so that Ctrl-C cannot split it.
         self.state, self.opening, self.loss = TransactionState.IDLE, None, loss
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_internal = False
         self.is_implicit = self.is_assumed = self.is_concurrent = self.is_early = False
-        # One statement, so that Ctrl-C cannot split it.
         self.token, self.has_write_lock, self.lost_commit = None, False, None
         self.may_be_terminated = self.is_terminated = False
         self.serial += 1
@@ -417,7 +415,7 @@ class Transaction:
     def refuse_work(self, loss: Loss) -> None:
         """Refuse statements until the program rolls back; the server has no transaction."""
         self.is_assumed = False
-        self.state, self.loss = TransactionState.LOST, loss  # Ctrl-C must not split these
+        self.state, self.loss = TransactionState.LOST, loss
 
     def forget_loss(self) -> None:
         """Record that the program has finished with the savepoints of an earlier transaction."""

@@ -89,7 +89,10 @@ def _describe(data: bytes, size: int) -> str:
 
 
 class FrameBuffer:
-    """Collects received chunks and returns whole messages."""
+    """Collects received chunks and returns whole messages.
+
+    Fields that must agree are assigned in one statement, so that Ctrl-C cannot split them.
+    """
 
     __slots__ = (
         *("_blob", "_chunks", "_filled", "_limit", "_long"),
@@ -176,7 +179,7 @@ class FrameBuffer:
         self._size -= offset - self._offset
         self._offset = offset
         if not self._size:
-            self._chunks, self._offset = [], 0  # Ctrl-C must not split these
+            self._chunks, self._offset = [], 0
 
     def _join_chunks(self) -> Frame:
         """Join a message whose header is in the first chunk and whose end is in the last one."""
@@ -193,13 +196,11 @@ class FrameBuffer:
             chunks[-1] = chunks[-1][:-surplus]
 
         body = b"".join(chunks)
-        # One statement, so that Ctrl-C cannot split it.
         self._chunks, self._offset, self._size, self._needed = rest, 0, surplus, HEADER.size
         return Frame(kind, schema, body)
 
     def _begin(self, kind: int, schema: int, size: int, received: bytes) -> None:
         """Start to receive a long body in place. `received`: its first bytes."""
-        # One statement, so that Ctrl-C cannot split it.
         self._chunks, self._offset, self._size, self._needed = [], 0, 0, HEADER.size
         self._filled = 0
 
@@ -262,7 +263,7 @@ class FrameBuffer:
         """The long message, or None if bytes are missing."""
         if self._filled < size or self._pending is not None:
             return None
-        blob, self._blob, self._long = self._blob, None, None  # Ctrl-C must not split these
+        blob, self._blob, self._long = self._blob, None, None
         body, self._spare = self._spare, bytearray()
         return Frame(kind, schema, body, None if blob is None else (blob.start, blob.value()))
 
