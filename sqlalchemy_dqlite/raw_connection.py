@@ -73,7 +73,7 @@ class RawSupervisor:
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement of the revision."""
         second = self._run.second_connections
-        begin = BEGIN_BY_MODE[self._executor.begin]
+        begin = BEGIN_BY_MODE[self._executor.begin_policy.mode]
         begins = begins and not self._executor.transaction.is_open
 
         locks = begins and begins_with_lock(begin)

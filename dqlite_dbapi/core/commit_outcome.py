@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from dqlite_dbapi.core.leader_session import MAX_TIMEOUT, LeaderSession
 from dqlite_dbapi.core.stall_detection import Listener, RequestProgress
-from dqlite_dbapi.core.transaction import TransactionState, is_unanswered
+from dqlite_dbapi.core.transaction import TransactionState, begins_with_lock, is_unanswered
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
     STATEMENT_ENDED,
@@ -71,7 +71,7 @@ class OutcomeTracker(LeaderSession):
         #: Statements that may take any time while they run, unless the program has set `timeout`.
         self.long_kinds = _LONG_RUNNING
         self.on_progress: Listener | None = None  #: called once a second during a large COMMIT
-        self._sent: Statement | None = None  # the statement in progress, unless it is a plain read
+        self.sent: Statement | None = None  # the statement in progress, unless it is a plain read
         self._progress: RequestProgress | None = None  # its progress, once it has turned out slow
         self._started = 0.0  # monotonic time from which its `timeout` counts
         self._unapplied: Error | None = None  # its error, if it is proven not to be applied
@@ -101,13 +101,13 @@ class OutcomeTracker(LeaderSession):
         transaction = self.transaction
         transaction.sending(statement)
         # One statement, so that Ctrl-C cannot split it.
-        self._sent, self._progress, self._started = statement, None, started
+        self.sent, self._progress, self._started = statement, None, started
         if statement.kind is _WRITE:
             self.written_in = self.session
         if transaction.may_have_written or statement.kind in _OPENING_KINDS:
-            self._enrol_if_due(started)
+            self.enrol_if_due(started)
 
-    def _enrol_if_due(self, now: float) -> None:
+    def enrol_if_due(self, now: float) -> None:
         """Pipeline an ENROL with the next request, unless the enrolment is recent."""
         session = self.session
         if now > session.enrolled + _RENEWAL_AGE:
@@ -131,12 +131,12 @@ class OutcomeTracker(LeaderSession):
             leader, answer = yield from self._recover_answer(session, error)
 
         result = receipts.read_answer(exchange, message, answer, leader.address)
-        if not self._has_session_state:  # else the next statement reports that loss
+        if not self.has_session_state:  # else the next statement reports that loss
             self._use(leader)
         return result
 
     @property
-    def _has_session_state(self) -> bool:
+    def has_session_state(self) -> bool:
         """Whether the session has state that a reconnect would lose."""
         return bool(self.locks) or self.has_temp_schema
 
@@ -145,7 +145,7 @@ class OutcomeTracker(LeaderSession):
     @property
     def _is_long(self) -> bool:
         """Whether the statement that was sent has no time limit while it runs."""
-        statement = self._sent
+        statement = self.sent
         return not (statement is None or self.is_timeout_set) and statement.kind in self.long_kinds
 
     def check_progress(self, is_overdue: bool) -> Flow[float] | None:
@@ -154,7 +154,7 @@ class OutcomeTracker(LeaderSession):
         Returns None if there is nothing to check. The I/O layer calls this once a second, and also
         when the response `is_overdue`.
         """
-        if self._sent is None or not self.session.runs_statement:
+        if self.sent is None or not self.session.runs_statement:
             return None
         deadline = self.attempts(math.inf).deadline
         if not (self._is_long or self.transaction.is_committing) or deadline <= time.monotonic():
@@ -173,16 +173,22 @@ class OutcomeTracker(LeaderSession):
         has_receipt = self.session.enrolment and self._wants_receipts
         stays_unknown = transaction.is_committing and not has_receipt
         is_open = (transaction.is_open and not self.session.is_beginning) or self.stream.is_open
-        return not (is_open or stays_unknown or self._has_session_state)
+        return not (is_open or stays_unknown or self.has_session_state)
 
     def interrupted(self, *, anywhere: bool) -> bool:
         """Clean up after an exception. Returns True if the caller must close the socket."""
-        self._sent = None
+        self.sent = None
         return super().interrupted(anywhere=anywhere)
 
     # -- after the loss of work that was not being committed
 
-    def _reconnect(self, deadline: float, *, may_be_terminated: bool) -> Flow[None]:
+    @property
+    def _has_begun(self) -> bool:
+        """Whether the session had a transaction, or was waiting for the write lock to begin one."""
+        is_waiting = self.sent is not None and begins_with_lock(self.sent)
+        return is_waiting or self.transaction.state is not TransactionState.IDLE
+
+    def reconnect(self, deadline: float, *, may_be_terminated: bool) -> Flow[None]:
         """Like `connect`, but raise an error if an operator terminated the work to be retried.
 
         Asking the leader also closes the old session, which may still hold the write lock.
@@ -192,8 +198,8 @@ class OutcomeTracker(LeaderSession):
             leader, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline)
             if outcome.status == Status.TERMINATED:
                 self.transaction.is_terminated = self.transaction.state is TransactionState.LOST
-                raise self._reported_loss(terminated(lost.address))
-            if not self._has_session_state:  # else `connect` reports that loss
+                raise self.reported_loss(terminated(lost.address))
+            if not self.has_session_state:  # else `connect` reports that loss
                 self._use(leader)
                 return
 
@@ -206,11 +212,11 @@ class OutcomeTracker(LeaderSession):
             return
 
         is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
-        if is_due and (yield from self._was_terminated()):
+        if is_due and (yield from self.was_terminated()):
             transaction.is_terminated = True
-            raise self._reported_loss(terminated(self.session.address))
+            raise self.reported_loss(terminated(self.session.address))
 
-    def _was_terminated(self) -> Flow[bool]:
+    def was_terminated(self) -> Flow[bool]:
         """Ask whether an operator has ended the broken session.
 
         Returns False if no leader can tell.
@@ -236,7 +242,7 @@ class OutcomeTracker(LeaderSession):
             # The member has not crashed, and operators tend to terminate when clients pile up.
             unexplained = ConnectionLost(_LEADER_IS_FULL, address=lost.address, hint=error.hint)
             unexplained.is_retryable = False
-            raise self._reported_loss(unexplained) from error
+            raise self.reported_loss(unexplained) from error
         return outcome.status == Status.TERMINATED
 
     # -- after the loss of a commit

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from dqlite_dbapi.core.begin import BEGIN_FOR_READ
 from dqlite_dbapi.core.rows import Reply, RowBuffer
-from dqlite_dbapi.core.transaction import BEGIN_BY_MODE
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.protocol.backoff import StatementRetries
 from dqlite_dbapi.protocol.effects import Flow, Sleep, timed_out
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from dqlite_dbapi.core.executor import Executor
 
 LINEARIZABLE_QUERY = int(Request.LINEARIZABLE_QUERY)
-#: A distinct object, so that a connection that is back in its pool can recognise and allow it.
-BEGIN_FOR_READ = BEGIN_BY_MODE["immediate"]._replace()
 #: A number that the database stores for the program. `_read_by_write` writes it back unchanged.
 _READ_USER_VERSION = lookup("PRAGMA user_version")
 _READ_INDEX = lookup("SELECT dqlite_index()")

@@ -31,7 +31,6 @@ from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
 from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.util.argument_defaults import DefaultText, is_given
-from dqlite_dbapi.wire.requests import BEGIN_FLAG, CONCURRENT_FLAG, UNORDERED_FLAG
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken
@@ -54,23 +53,6 @@ BLOCK_BEGIN_BY_MODE = {
     **BEGIN_BY_MODE,
     "concurrent": lookup(f"{BEGIN_CONCURRENT} /*or locked*/ TRANSACTION"),
 }
-#: For the text of a concurrent BEGIN: one that also tells the leader that a conflict is retried.
-RETRIED_BEGIN = {
-    begin.text: lookup(begin.text.removesuffix(" TRANSACTION") + " /*retried*/ TRANSACTION")
-    for begin in (BEGIN_BY_MODE["concurrent"], BLOCK_BEGIN_BY_MODE["concurrent"])
-}
-#: For the text of a concurrent BEGIN, retried or not: the one for `ordered_keys=false`.
-UNORDERED_BEGIN = {
-    text: lookup(text.removesuffix(" TRANSACTION") + " /*unordered*/ TRANSACTION")
-    for text in (*RETRIED_BEGIN, *(begin.text for begin in RETRIED_BEGIN.values()))
-}
-_CONCURRENT = BEGIN_BY_MODE["concurrent"].text
-#: For the text of a BEGIN that a request can carry: the flags that replace it.
-FLAGS_BY_BEGIN = {
-    BEGIN_BY_MODE["deferred"].text: BEGIN_FLAG,
-    _CONCURRENT: BEGIN_FLAG | CONCURRENT_FLAG,
-    UNORDERED_BEGIN[_CONCURRENT].text: BEGIN_FLAG | CONCURRENT_FLAG | UNORDERED_FLAG,
-}
 #: The default of the argument `begin`.
 DEFAULT_BEGIN = DefaultText("immediate")
 
@@ -86,26 +68,6 @@ def is_already_open(error: Error) -> bool:
     After BEGIN IMMEDIATE that transaction has the write lock, and keeps it: SQLite takes it first.
     """
     return error.code == SQLITE_ERROR and "within a transaction" in error.message
-
-
-#: Statements before which a transaction is begun if autocommit is off.
-_BEGINS = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.SAVEPOINT})
-#: The same for `sqlite3`'s legacy mode, in which CREATE TABLE is committed by itself.
-_LEGACY_BEGINS = frozenset({Kind.WRITE})
-
-
-def kinds_to_begin_on(
-    autocommit: bool | int, isolation_level: str | None, *, reads_begin: bool = False
-) -> frozenset[Kind]:
-    """Return the kinds of statements before which a transaction is begun.
-
-    `autocommit`: -1 is `LEGACY_TRANSACTION_CONTROL`. `reads_begin`: a SELECT is one of them.
-    """
-    if autocommit is True or isolation_level is None:
-        return frozenset()
-    if autocommit:
-        return _LEGACY_BEGINS
-    return _BEGINS | {Kind.READ} if reads_begin else _BEGINS
 
 
 #: Statements that change no data. If a transaction has no others, its COMMIT cannot lose anything.
@@ -152,6 +114,12 @@ class TransactionState(Enum):
     LOST = "lost"  # the server has rolled it back, and the program has not called rollback() yet
 
 
+# Looking up a member of an enum is slow, and these are needed for each statement.
+_IDLE = TransactionState.IDLE
+_OPEN = TransactionState.OPEN
+_LOST = TransactionState.LOST
+
+
 class Delivery(Enum):
     """How the error of a statement reaches the program."""
 
@@ -191,6 +159,27 @@ class Loss:
 class Transaction:
     """State of the transaction on one connection, updated with each statement.
 
+    `state` is IDLE while the server has no transaction, and OPEN while it has one. It is LOST if
+    the server has rolled back work that the program still counts on. Statements are then refused,
+    since they would be stored without that work.
+
+        from  to    when                                                   recorded by
+        IDLE  OPEN  BEGIN or SAVEPOINT succeeds                            `succeeded`
+        OPEN  IDLE  COMMIT, ROLLBACK or the RELEASE that commits succeeds  `succeeded`
+                    rollback() is called                                   `ended`
+                    the connection breaks in the call that begins it       `ended`
+                    its commit fails for good (see `lost_commit`)          `ended`, `aborted`
+                    an error rolls it back, and the program may go on      `rolled_back`
+        OPEN  LOST  the connection breaks at another time                  `lost`
+                    an error rolls it back, which the program may miss     `rolled_back`
+                    the end of a savepoint fails (see `is_aborted_by`)     `aborted`
+        any   LOST  the program goes back to a savepoint of `loss`         `refuse_work`
+        LOST  IDLE  the program rolls back                                 `ended`
+                    it begins again after the loss was reported            `start_over`
+                    an interrupted call has lost no earlier work           `call_interrupted`
+        LOST  OPEN  it had done nothing, and the next leader begins it     `core.recovery`
+                    ROLLBACK TO undoes all that it had written             `core.lost_transaction`
+
     Fields that must agree are assigned in one statement, so that Ctrl-C cannot split them.
     """
 
@@ -203,7 +192,7 @@ class Transaction:
     )
 
     def __init__(self) -> None:
-        self.state = TransactionState.IDLE
+        self.state = _IDLE
         self.serial = 0  #: number of transactions that have ended
         self.deadline: float | None = None  #: monotonic time at which `transaction_timeout` ends
         self.opening: Statement | None = None  #: the BEGIN or SAVEPOINT that began it
@@ -252,12 +241,17 @@ class Transaction:
     @property
     def is_open(self) -> bool:
         """True while the server holds a transaction."""
-        return self.state is TransactionState.OPEN
+        return self.state is _OPEN
+
+    @property
+    def may_be_gone(self) -> bool:
+        """True if the program may be counting on a transaction that the server does not have."""
+        return bool(self.loss or self.is_assumed or self.blocks or self.lost_commit)
 
     @property
     def needs_rollback(self) -> bool:
         """True if the connection's next user would inherit this transaction, or its failure."""
-        return self.state is not TransactionState.IDLE or bool(self.lost_commit or self.blocks)
+        return self.state is not _IDLE or bool(self.lost_commit or self.blocks)
 
     @property
     def is_empty(self) -> bool:
@@ -316,7 +310,7 @@ class Transaction:
         """Record that the server has executed `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
-            self.state, self.opening = TransactionState.OPEN, statement
+            self.state, self.opening = _OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
             self.is_assumed, self.lost_commit = False, None
             self.has_write_lock = begins_with_lock(statement)
@@ -328,7 +322,7 @@ class Transaction:
             self.ended()
         elif kind is Kind.SAVEPOINT:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
-                self.state, self.opening = TransactionState.OPEN, statement
+                self.state, self.opening = _OPEN, statement
                 self.may_have_written = self.has_work = self.is_committing = False
                 self.is_assumed = False
                 self.preamble = (statement,)
@@ -352,8 +346,8 @@ class Transaction:
 
     def ended(self) -> None:
         """Record that no transaction is open any more."""
-        loss = None if self.state is TransactionState.LOST else self.loss
-        self.state, self.opening, self.loss = TransactionState.IDLE, None, loss
+        loss = None if self.state is _LOST else self.loss
+        self.state, self.opening, self.loss = _IDLE, None, loss
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_internal = False
@@ -408,18 +402,18 @@ class Transaction:
 
     def start_over(self) -> None:
         """Give up a LOST transaction for a new one, if an error has told the program about it."""
-        is_lost = self.state is TransactionState.LOST and not self.blocks
+        is_lost = self.state is _LOST and not self.blocks
         if is_lost and self.loss is not None and self.loss.is_reported:
             self.ended()
 
     def refuse_work(self, loss: Loss) -> None:
         """Refuse statements until the program rolls back; the server has no transaction."""
         self.is_assumed = False
-        self.state, self.loss = TransactionState.LOST, loss
+        self.state, self.loss = _LOST, loss
 
     def forget_loss(self) -> None:
         """Record that the program has finished with the savepoints of an earlier transaction."""
-        if self.state is not TransactionState.LOST:
+        if self.state is not _LOST:
             self.loss = None
 
     def is_aborted_by(self, statement: Statement, error: Error) -> bool:
@@ -448,7 +442,7 @@ class Transaction:
         If that call has both begun and lost the transaction, no earlier work is gone with it. So
         the program need not call rollback().
         """
-        if self.is_new and self.state is TransactionState.LOST and not self.is_committing:
+        if self.is_new and self.state is _LOST and not self.is_committing:
             self.ended()
 
     def require_no_block(self, action: str) -> None:
@@ -488,14 +482,14 @@ class Transaction:
         The error is `CommitUnknown` if a COMMIT was interrupted, `ConnectionLost` if the connection
         broke, and otherwise `OperationalError`.
         """
-        if self.blocks and self.state is TransactionState.IDLE:
+        if self.blocks and self.state is _IDLE:
             raise OperationalError(
                 "an earlier error has rolled back the whole transaction of this block",
                 hint=_BLOCK_HINT,
             )
 
         loss = self.loss
-        if loss is not None and self.state is TransactionState.LOST:
+        if loss is not None and self.state is _LOST:
             if self.is_committing:
                 advice = "call rollback() to use this connection again"
                 raise commit_unknown("the commit was interrupted", advice=advice)

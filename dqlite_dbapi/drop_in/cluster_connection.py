@@ -191,7 +191,7 @@ class ClusterExecutor(Executor):
         `sqlite3` begins no transaction before WITH, so programs would not commit one. Nor does it
         begin one for a statement that fails to compile, so they would not roll that back.
         """
-        if not begins_in_sqlite3(statement) and self.autocommit == _LEGACY:
+        if not begins_in_sqlite3(statement) and self.begin_policy.autocommit == _LEGACY:
             implicit = False
 
         was_idle = not self.transaction.is_open

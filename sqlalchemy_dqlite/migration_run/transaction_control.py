@@ -257,7 +257,7 @@ class MigrationSupervisor:
     @property
     def is_autocommit(self) -> bool:
         """Whether the program has asked for no transaction, by an option or by a BEGIN."""
-        return Kind.WRITE not in self._executor.begin_on and not self._manual_begin
+        return Kind.WRITE not in self._executor.begin_policy.kinds and not self._manual_begin
 
     def _track_sqlite3(self, statement: Statement) -> None:
         """Record what a change or a SAVEPOINT does to the transaction that `sqlite3` would have."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dqlite_dbapi.core.transaction import FLAGS_BY_BEGIN
+from dqlite_dbapi.core.begin import FLAGS_BY_BEGIN
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import (

@@ -48,7 +48,8 @@ def execute_many(
     # item, which may use this connection, so its items are taken one by one.
     is_sequence = type(items) is list or type(items) is tuple
     writer = _BulkWriter(executor, statement, is_sequence=is_sequence)
-    is_autocommit = not (executor.transaction.is_open or statement.kind in executor.begin_on)
+    begins = statement.kind in executor.begin_policy.kinds
+    is_autocommit = not (executor.transaction.is_open or begins)
 
     try:
         try:
@@ -159,7 +160,7 @@ class _BulkWriter:
         if self._statement.returning and not executor.session.has_exec_many:
             return False  # another program's member would refuse it
         return executor.transaction.is_open or (
-            self._is_sequence and Kind.WRITE not in executor.begin_on
+            self._is_sequence and Kind.WRITE not in executor.begin_policy.kinds
         )
 
     def _execute_row(self, values: Sequence[object]) -> Flow[None]:

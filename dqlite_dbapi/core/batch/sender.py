@@ -61,7 +61,7 @@ class BatchSender(Generic[T]):
         self._batch_size = len(items)
         while items:
             statement = statement_for(items)
-            begins = self._implicit and statement.kind in executor.begin_on
+            begins = self._implicit and statement.kind in executor.begin_policy.kinds
             is_committed = executor.transaction.state is TransactionState.IDLE and not begins
             if executor.needs_slow_path:
                 yield from executor.limit_transaction()
