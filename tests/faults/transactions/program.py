@@ -18,6 +18,9 @@ from tests.faults.transactions.statements import BEGINS, FAILS, INSERT, SQL, SUC
 STYLES = ("with", "manual", "sql", "block", "retry", "pool", "pool block", "autocommit", "session")
 #: The number of rows that each kind of write inserts.
 WRITES = {"insert": 1, "returning": 1, "many": 3, "generator": 3}
+#: Ids whose commit had an unknown outcome, and was not stored at the time of the check. The proxy
+#: may still hold that request, so that the rows arrive during a later run.
+_pending = set()
 
 
 class Undo(Exception):
@@ -221,7 +224,12 @@ class Program:
         except Exception as error:
             return [*wrong, f"the next job fails: {error!r}"]
 
-        found = stored(self.member.watcher)
+        found = [each for each in stored(self.member.watcher) if each not in _pending]
+        if self.style == "autocommit":
+            _pending.update(each for each in rows.keys() - found if rows[each] == UNKNOWN)
+        elif outcome == UNKNOWN:
+            _pending.update(each for each in rows.keys() - found if rows[each] != FAIL)
+
         is_committed = outcome == OK or (outcome == UNKNOWN and rows.keys() & found)
         if has_started_over:
             rows = dict.fromkeys(rows, UNKNOWN)
