@@ -10,8 +10,10 @@ import pytest
 
 from dqlite_dbapi import CommitUnknown, OperationalError, connect
 from dqlite_dbapi.core.batch.sender import BatchSender
+from dqlite_dbapi.core.begin_policy import BeginPolicy
 from dqlite_dbapi.core.transaction import Transaction
-from dqlite_dbapi.sql import Kind, classify
+from dqlite_dbapi.options import parse
+from dqlite_dbapi.sql import classify
 from dqlite_dbapi.sql.multi_insert import find_template
 from dqlite_dbapi.wire.responses import Failure, Progress
 from dqlite_node import LocalCluster
@@ -98,7 +100,7 @@ def test_a_lost_answer_leaves_the_rows_of_one_request_unknown(proxy, database):
 class FullMember:
     """Stands for a connection whose member refuses transactions of more than three rows."""
 
-    begin_on: frozenset[Kind] = frozenset()
+    begin_policy = BeginPolicy(parse("dqlite://localhost/model", autocommit=True))
     needs_slow_path = False
     changes = 0
 
