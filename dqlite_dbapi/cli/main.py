@@ -20,6 +20,7 @@ COMMANDS = {
     "serve-status": "dqlite_dbapi.cli.status_server.serve",
     "dump": "dqlite_dbapi.cli.backup",
     "history": "dqlite_node.cli.history",
+    "undo": "dqlite_node.cli.undo",
     "restore": "dqlite_node.cli.restore",
     "load": "dqlite_dbapi.cli.load",
     "drop-database": "dqlite_dbapi.cli.drop",

@@ -3,7 +3,7 @@
 Their names and columns are stored data: a later release must go on with what an earlier one wrote.
 """
 
-#: The tokens of `run_transaction`; see `core.retry`.
+#: The tokens of `run_transaction`; see `core.retry`. `dqlite-py undo` keeps its records there too.
 TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
 #: The progress of a restore or of a script's load; see `loading.restore`.
 LOAD_TABLE = "dqlite_load"

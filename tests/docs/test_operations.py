@@ -184,7 +184,7 @@ def test_documented_nightly_backup_can_be_restored(
     [
         ("DELETE FROM orders WHERE id > 5", "--table orders"),
         ("DROP TABLE orders", "--table orders"),
-        ("UPDATE orders SET price = 0", "old.csv"),
+        ("UPDATE orders SET price = 0", "dqlite-py undo"),
     ],
 )
 def test_documented_restore_undoes_an_accidental_change(

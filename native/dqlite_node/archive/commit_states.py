@@ -31,6 +31,7 @@ class CommitStates(NamedTuple):
 
     `time`: of the commit, for display. `time_before`: the value of `--at` that leads to it.
     `is_single`: its log entry is known to have no other commit; else the files may differ by more.
+    `stamp`: its timestamp in the log, which is the same on every member.
     """
 
     before: Path
@@ -38,6 +39,7 @@ class CommitStates(NamedTuple):
     time: str
     time_before: str
     is_single: bool
+    stamp: int
 
 
 class _Commit(NamedTuple):
@@ -72,6 +74,7 @@ def first_commit_after(
             time=format_time(timeline.time(at) / 1e6),
             time_before=show_stamp(timeline, at - 1),
             is_single=commit.last.is_single,
+            stamp=at,
         )
         if commit.last.removes:
             raise NeverExisted(

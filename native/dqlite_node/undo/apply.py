@@ -1,0 +1,168 @@
+"""Applies a plan to the live database, in one transaction."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import dqlite_dbapi
+from dqlite_dbapi import Connection, IntegrityError, Options
+from dqlite_dbapi.backup.schema_stubs import Definition
+from dqlite_dbapi.util.escaping import shortened
+from dqlite_node.undo import keys, records, references, rows, triggers
+from dqlite_node.undo.changes import Progress
+from dqlite_node.undo.errors import Refused
+from dqlite_node.undo.plan import Plan
+from dqlite_node.undo.references import ForeignKey
+from dqlite_node.undo.tables import Table
+
+
+@dataclass
+class Outcome:
+    """What the undo did to the rows of one table."""
+
+    table: Table
+    left: list[int]  #: the numbers of the staged rows that have changed since
+    restored: int = 0
+    removed: int = 0
+    reverted: int = 0
+    new_keys: dict[int, int] = field(default_factory=dict)  #: by the old ones
+    is_renumbered: bool = False  #: it has new keys, be they its own or those of its parents
+
+
+def connect(url: Options | str) -> Connection[Any]:
+    """Open a connection for an undo, whatever the application's URL chooses for itself."""
+    return dqlite_dbapi.connect(
+        url,
+        autocommit=True,
+        begin="immediate",
+        consistency="leader",
+        create=False,
+        detect_types=0,
+        foreign_keys=False,
+    )
+
+
+def upload(live: Connection[Any], plan: Plan, progress: Progress) -> None:
+    """Copy the changed rows into temporary tables; `progress` counts rows."""
+    total = sum(sum(table.counts.values()) for table in plan.tables.values())
+    done = 0
+    for table in plan.tables.values():
+        for count in rows.upload(live, plan.changes.past, table):
+            done += count
+            progress(done, total)
+
+
+def reverse(live: Connection[Any], plan: Plan, *, new_keys: bool) -> list[Outcome]:
+    """Reverse the uploaded changes in the caller's transaction, which must roll back on an error.
+
+    With `new_keys`, deleted rows get new integer keys if theirs are taken. Raises `Refused`.
+    """
+    if records.read(live, "main") != plan.records:
+        raise Refused("another undo has run meanwhile", "run the command again")
+    schema = _checked_schema(live, plan)
+    foreign_keys = references.foreign_keys(live, "main")
+    outcomes = {
+        name: Outcome(table, rows.mark_left(live, table)) for name, table in plan.tables.items()
+    }
+
+    with triggers.suspended(live, schema, plan.tables):
+        # Inserted rows go first, since they may have the keys or unique values of the others.
+        for outcome in reversed(outcomes.values()):
+            outcome.removed = rows.remove_inserted(live, outcome.table)
+        _move_taken_keys(live, plan, outcomes, foreign_keys, is_allowed=new_keys)
+        for outcome in outcomes.values():
+            _write_old_values(live, outcome)
+
+    for key in foreign_keys:
+        _check_parents(live, plan, key, outcomes)
+    _record(live, plan, outcomes)
+    return list(outcomes.values())
+
+
+def _checked_schema(live: Connection[Any], plan: Plan) -> list[Definition]:
+    query = "SELECT type, name, tbl_name, sql FROM main.sqlite_master ORDER BY rowid"
+    schema = [Definition(*row) for row in live.execute(query)]
+    definitions = {each.sql for each in schema}
+    for table in plan.tables.values():
+        if table.definition not in definitions:
+            raise Refused(f"the table {table.name!r} has been altered or dropped since")
+    return schema
+
+
+def _move_taken_keys(
+    live: Connection[Any],
+    plan: Plan,
+    outcomes: dict[str, Outcome],
+    foreign_keys: Sequence[ForeignKey],
+    *,
+    is_allowed: bool,
+) -> None:
+    for outcome in outcomes.values():
+        table = outcome.table
+        if keys.has_own_integer_key(table, foreign_keys):
+            outcome.new_keys = keys.choose_new_keys(live, plan, table)
+        if not outcome.new_keys:
+            continue
+
+        if not is_allowed:
+            raise Refused(
+                f"other rows have taken {len(outcome.new_keys):,} of the deleted keys of"
+                f" {table.name!r}, such as {min(outcome.new_keys)}",
+                "--new-keys gives the old rows new keys; declared foreign keys follow, but"
+                " references without a declaration do not",
+            )
+        for name in keys.renumber(live, plan, table, outcome.new_keys, foreign_keys):
+            outcomes[name].is_renumbered = True
+
+
+def _write_old_values(live: Connection[Any], outcome: Outcome) -> None:
+    try:
+        outcome.reverted = rows.revert_updated(live, outcome.table)
+        outcome.restored = rows.restore_deleted(live, outcome.table)
+    except IntegrityError as error:
+        raise Refused(
+            f"old values of {outcome.table.name!r} conflict with its current rows: {error.message}",
+            "change or delete the rows that are in the way, and run the command again;"
+            " `dqlite-py restore --at TIME --sql` shows the old rows",
+        ) from error
+
+
+def _check_parents(
+    live: Connection[Any], plan: Plan, key: ForeignKey, outcomes: dict[str, Outcome]
+) -> None:
+    orphans = references.touched_orphans(live, "main", key, plan.tables)
+    orphans -= plan.orphans_before.get(key, Counter())
+    if orphans:
+        example = shortened(b", ".join(min(orphans)).decode(errors="backslashreplace"))
+        raise Refused(
+            f"rows of {key.child!r} would have no parent in {key.parent!r}, such as those with"
+            f" {', '.join(key.columns)} = {example}",
+            "insert a parent that was deleted since, or move the children of a row that the undo"
+            " removes; then run the command again",
+        )
+
+    has_left_parents = (
+        key.child in outcomes and key.parent in outcomes and outcomes[key.parent].left
+    )
+    if has_left_parents and references.needs_parents(live, key, plan.tables, only_left=True):
+        raise Refused(f"rows of {key.child!r} refer to rows of {key.parent!r} that changed since")
+
+
+def _record(live: Connection[Any], plan: Plan, outcomes: dict[str, Outcome]) -> None:
+    """Record this undo. If the commit was an undo itself, reverse what that recorded."""
+    for name, outcome in outcomes.items():
+        records.add(live, records.Record(plan.stamp, name, outcome.is_renumbered))
+
+    before = records.read(plan.changes.past, "pre")
+    after = records.read(plan.changes.past, "post")
+    for record in before - after:
+        if record.table in outcomes:
+            has_new_keys = record.has_new_keys or outcomes[record.table].is_renumbered
+            records.add(live, record._replace(has_new_keys=has_new_keys))
+    for record in after - before:
+        # If restored rows are left, a second undo of the first commit would double them.
+        if record.table in outcomes and not outcomes[record.table].left:
+            records.remove(live, record)
