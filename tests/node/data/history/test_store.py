@@ -31,6 +31,7 @@ from tests.node.data.checkpoint.test_apply import change
 from tests.support.killed import killed_at
 from tests.support.plain import plain
 from tests.support.processes import file_sizes
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -59,6 +60,18 @@ def write_and_read(address, changes, every):
     return moments
 
 
+def write_until_undo_file(member):
+    """The first checkpoint leaves none, and on a fast machine it covers all earlier writes."""
+    with closing(connect([member.address], "app", autocommit=True)) as connection:
+        connection.execute("CREATE TABLE filler AS SELECT 0 AS a")
+
+        def has_undo_file():
+            connection.execute("UPDATE filler SET a = randomblob(100000)")
+            return any(member.data_dir.glob("history/*.before"))
+
+        wait_until(has_undo_file, 60, pause=0.05)
+
+
 @pytest.fixture(scope="module")
 def original(tmp_path_factory):
     """A stopped member without files or history, whose log is whole, and moments in it."""
@@ -81,11 +94,11 @@ def stopped(original, tmp_path):
     return shutil.copytree(original[0], tmp_path / "member"), original[1]
 
 
-def test_restore_gives_the_rows_that_existed_at_each_point_in_time(make_node, eventually, tmp_path):
+def test_restore_gives_the_rows_that_existed_at_each_point_in_time(make_node, tmp_path):
     """From the directory and from the running member, also when the log was cut long ago."""
     with make_node(kept_log=KEPT) as member:
         moments = write_and_read(member.address, 121, 30)
-        eventually(lambda: list((member.data_dir / "history").glob("*.before")))
+        write_until_undo_file(member)
         options = parse([member.address], "app")
         for source in (options, str(member.data_dir)):
             for number, (moment, expected) in enumerate(moments):
@@ -127,10 +140,10 @@ def test_state_after_each_large_transaction_is_restorable(make_node, eventually,
         assert rows(tmp_path / "then") == expected
 
 
-def test_history_survives_a_restart(make_node, eventually, tmp_path):
+def test_history_survives_a_restart(make_node, tmp_path):
     with make_node(kept_log=KEPT) as member:
         moments = write_and_read(member.address, 90, 30)
-        eventually(lambda: list((member.data_dir / "history").glob("*.before")))
+        write_until_undo_file(member)
     with make_node(kept_log=KEPT, node_id=None) as again:
         with closing(connect([again.address], "app", autocommit=True)) as connection:
             connection.execute("DROP TABLE t")
