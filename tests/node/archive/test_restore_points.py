@@ -28,7 +28,7 @@ from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 HOUR, DAY = 3600, 86400
 needs_monotonic_waits = pytest.mark.skipif(
@@ -58,6 +58,7 @@ def wait_for(moment, eventually):
     return moment
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("error", [pytest.param(HOUR, marks=needs_monotonic_waits), -30 * DAY])
 def test_restores_hit_the_right_time_after_the_clock_was_temporarily_wrong(
     interposer, folder, tmp_path, eventually, error
@@ -81,6 +82,7 @@ def test_restores_hit_the_right_time_after_the_clock_was_temporarily_wrong(
             assert told in run("history", place).stdout
 
 
+@pytest.mark.release
 def test_restore_needs_a_stamp_instead_of_a_time_after_the_clock_jumps_back(
     interposer, folder, tmp_path, eventually
 ):
@@ -107,6 +109,7 @@ def test_restore_needs_a_stamp_instead_of_a_time_after_the_clock_jumps_back(
                 assert run("restore", place, "--at", stamp, *count).stdout.split()[-1] == "21"
 
 
+@pytest.mark.release
 def test_clock_skew_between_leaders_never_restores_the_wrong_state(
     interposer, folder, tmp_path, eventually
 ):
@@ -133,6 +136,7 @@ def test_clock_skew_between_leaders_never_restores_the_wrong_state(
         assert "ahead between" in run("history", folder).stdout
 
 
+@pytest.mark.release
 @needs_monotonic_waits
 def test_restores_hit_the_right_time_after_a_start_with_the_clock_ahead(
     interposer, folder, tmp_path, eventually
