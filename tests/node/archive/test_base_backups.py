@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from itertools import repeat
+from itertools import count, repeat
 
 import pytest
 
@@ -17,6 +17,7 @@ from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Jump
 from dqlite_node.errors import ArchiveError
+from tests.node.archive.made_up import follow, restored
 
 pytestmark = pytest.mark.slow
 
@@ -58,6 +59,29 @@ def test_incomplete_checkpoint_is_not_stored_as_a_base_backup(monkeypatch, make_
     with pytest.raises(ArchiveError, match=r"checkpoint .* is incomplete"):
         BaseBackups(node._settings, keeper, lambda: place)._store(archive, place)
     assert not Generation(archive, 1).bases
+
+
+def test_base_backup_is_recorded_only_after_its_log(log, folder, make_writer, monkeypatch):
+    monkeypatch.setattr(base_backups, "INTERVAL", 0)
+    writer, archive = make_writer(), Archive(str(folder))
+    log.commit("app", 2)
+    log.close()
+    writer._write()
+    log.commit("app", 3)
+    log.close()
+    follow(writer._checkpointer.base, log)  # the files are now one entry ahead of the archive
+    polls = count()
+
+    def position():
+        assert not archive.names("000001/base/")
+        if next(polls) == 10:
+            writer._write()
+        return writer._position
+
+    BaseBackups(writer._settings, writer._checkpointer, position)._store(archive, writer._position)
+    assert Generation(archive, 1).newest_base.index == log.index
+    assert Generation(archive, 1).tail.segment.last == log.index
+    assert restored(archive, log.stamp) == log.files
 
 
 def test_base_backup_survives_a_brief_store_failure(monkeypatch, make_node):

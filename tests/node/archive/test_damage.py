@@ -231,6 +231,25 @@ def test_segment_with_a_checksum_mismatch_fails_restore_and_check(archive, log):
     assert copy.reached.at == log.stamp
 
 
+def test_restore_fails_if_it_lacks_a_database_that_the_members_had(log, folder, make_writer):
+    archive = Archive(str(folder))
+    log.commit("app", 2)
+    log.close()
+    make_writer()._write()
+    sums = dict.fromkeys(("app", "app2"), checksum(log.files["app"]))
+    archive.put_checksums(1, Checksums(log.index, log.index, sums))
+    with pytest.raises(Mismatch, match="database 'app2'"):
+        restored(archive, log.stamp)
+
+
+def test_segment_with_the_entries_of_the_next_one_fails_the_restore(archive, log):
+    *_, name, following = archive.names("000001/log/")
+    archive.store.remove([name])
+    archive.put(name, archive.get(following))
+    with pytest.raises(FileDamaged, match=f"{name} is damaged: it has the entries"):
+        restored(archive, log.stamp)
+
+
 def test_restore_skips_a_base_backup_with_a_checksum_mismatch(log, folder, make_writer, caplog):
     """The older way gives the right pages."""
     writer, archive = make_writer(), Archive(str(folder))

@@ -15,7 +15,7 @@ from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import remove_older
 from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import JUMPS, WRITER, Generation
-from dqlite_node.archive.merger import GenerationMerger, Merger
+from dqlite_node.archive.merger import GenerationMerger, Merger, remove_if_merged
 from dqlite_node.archive.objects import Checksums, Position, Start, index_of, last_of, segment_name
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.replay import Mismatch
@@ -365,6 +365,25 @@ def test_originals_are_kept_if_the_merged_object_reads_back_damaged(
     assert landmarks(archive) == notable
     with pytest.raises(FileDamaged, match=objects(archive, kind)[0]):
         archive.check()
+
+
+@pytest.mark.parametrize("how", ["damaged", "shorter than its name"])
+def test_leftover_segments_stay_if_their_merged_segment_is_unusable(archive, log, writer, how):
+    before = contents(archive)
+    small = objects(archive, "log")[:GROUP]
+    merge(archive)
+    reset(archive, before | contents(archive))
+    name = objects(archive, "merged")[0]
+    if how == "damaged":
+        damage(archive, name)
+    else:
+        archive.store.remove([name])
+        archive.put(name, archive.get(small[0]))
+
+    for each in small:
+        remove_if_merged(archive, 1, index_of(each))
+    assert objects(archive, "log")[:GROUP] == small
+    assert restored(archive, log.stamp) == log.files
 
 
 def test_damaged_merged_segment_breaks_restores_until_the_next_base_backup(archive, log, writer):

@@ -21,6 +21,7 @@ from dqlite_node import NodeStartError
 from dqlite_node.data.base.page_changes import PageNumbers
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.history.store import History
 from dqlite_node.data.log.segments import CHUNK_WINDOW, closed_segments, infer_committed
 from dqlite_node.data.offline.salvage_log import drop_damaged
 from tests.support.allocations import allocates_less_than
@@ -219,6 +220,57 @@ def test_segments_stay_for_a_member_that_catches_up(tmp_path, monkeypatch):
     assert len(closed_segments(tmp_path)) == 1
 
 
+def test_segment_stays_until_all_its_entries_are_checkpointed(tmp_path):
+    log, base = MadeLog(), Base(tmp_path, kept_log=0)
+    for size in range(2, 7):
+        log.write("a", size)
+    log.save(tmp_path, 3)
+    base.note_committed(5)
+    base.repair()
+    assert base.checkpoint.index == 5
+
+    base.drop_segments()
+    assert [(each.first, each.last) for each in closed_segments(tmp_path)] == [(4, 6)]
+    follow(base, 6)
+    assert databases(base) == log.databases
+
+
+def test_folder_is_synced_between_replacing_a_file_and_recording_that(tmp_path, monkeypatch):
+    """Otherwise a power cut could leave the new record with the dropped database's file."""
+    log, base, synced = MadeLog(), Base(tmp_path), []
+    log.write("a", 5)
+    log.remove("a")
+    log.write("b", 2)
+    log.save(tmp_path, 2)
+    follow(base, 2)
+
+    def sync(path):
+        synced.append((path, base.checkpoint.index, pages(base.folder / "0")))
+
+    monkeypatch.setattr(base_module, "sync", sync)
+    follow(base, 4)
+    assert (base.folder, 2, log.databases["b"]) in synced
+
+
+def test_adopting_a_snapshot_discards_the_history_of_the_old_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(base_module, "check_database", lambda *_: None)
+    log, own, leader = one_large(), tmp_path / "own", tmp_path / "leader"
+    log.save(own, 2)
+    base = Base(own, 0, History(own, None, 0))
+    follow(base, 2)
+    base.drop_segments()
+    assert list(own.glob("history/0*"))
+
+    log.save(leader, 100)
+    follow(Base(leader), len(log.entries))
+    Base(leader).write_snapshot()
+    for path in leader.glob("snapshot-*"):
+        shutil.copy(path, own)
+    assert base.adopt_snapshot()
+    assert databases(base) == log.databases
+    assert not list(own.glob("history/0*"))
+
+
 def test_snapshot_is_adopted_only_after_the_member_has_loaded_it(tmp_path, monkeypatch):
     """Until then the store reads the old files."""
     monkeypatch.setattr(base_module, "check_database", lambda *_: None)
@@ -233,6 +285,22 @@ def test_snapshot_is_adopted_only_after_the_member_has_loaded_it(tmp_path, monke
     assert databases(base) == log.databases
     settled = {each.args for each in store.settle.call_args_list}
     assert settled == {("a", base.folder / "0", last), ("b", base.folder / "1", last)}
+
+
+@pytest.mark.parametrize("has_whole_log", [True, False])
+def test_damaged_files_are_deleted_only_if_the_log_can_rebuild_them(tmp_path, has_whole_log):
+    log, base = one_large(), Base(tmp_path)
+    first, *_ = log.save(tmp_path, 4)
+    follow(base, len(log.entries))
+    if not has_whole_log:
+        (tmp_path / first.name).unlink()
+    with (base.folder / "0").open("r+b") as file:
+        os.pwrite(file.fileno(), b"other", 5 * PAGE)
+    damaged = databases(base)
+
+    assert base.accept_damage() == ([] if has_whole_log else ["page 6 of database 'a'"])
+    follow(base, len(log.entries))
+    assert databases(base) == (log.databases if has_whole_log else damaged)
 
 
 def test_a_damaged_page_gets_into_no_snapshot(tmp_path):
