@@ -112,6 +112,16 @@ def test_every_sqlalchemy_type_round_trips_and_reflects_without_a_diff(connectio
     assert differences(connection, metadata) == []
 
 
+def test_json_integers_around_the_limits_of_64_bits_stay_integers(connection):
+    table = table_of(sa.JSON)
+    table.create(connection)
+    values = [limit + step for limit in (-(2**63), 2**63) for step in (-1, 0, 1)]
+    connection.execute(table.insert(), [{"a": value} for value in values])
+    found = connection.scalars(table.select()).all()
+    assert found == values
+    assert {type(each) for each in found} == {int}
+
+
 def test_long_json_numbers_stay_json(make_engine):
     table = table_of(sa.JSON)
     value = Decimal("0.12345678901234567890123")

@@ -204,6 +204,17 @@ def test_full_text_table_is_reflected_without_its_shadow_tables(db):
     assert sa.inspect(db).get_table_names() == []
 
 
+def test_shadow_tables_are_hidden_in_their_own_schema_whatever_their_case(db):
+    with db.begin() as connection:
+        connection.exec_driver_sql("ATTACH '' AS other")
+        connection.exec_driver_sql("CREATE TABLE other.Notes_data (a)")
+        connection.exec_driver_sql("CREATE VIRTUAL TABLE Notes USING fts5 (body)")
+        connection.exec_driver_sql("CREATE VIRTUAL TABLE other.Mails USING fts5 (body)")
+        inspector = sa.inspect(connection)
+        assert inspector.get_table_names() == ["Notes"]
+        assert inspector.get_table_names("other") == ["Mails", "Notes_data"]
+
+
 def test_inline_foreign_key_and_unique_constraints_are_reflected(db):
     with db.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE p (id INTEGER PRIMARY KEY)")
@@ -217,6 +228,28 @@ def test_inline_foreign_key_and_unique_constraints_are_reflected(db):
     assert key["options"] == {"ondelete": "SET NULL", "deferrable": True, "initially": "DEFERRED"}
     unique = {key["name"]: key["column_names"] for key in found.get_unique_constraints("t")}
     assert unique == {None: ["mail"], "uq": ["n"]}
+
+
+def test_two_inline_keys_to_one_parent_keep_their_own_options(db):
+    with db.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE p (id INTEGER PRIMARY KEY)")
+        connection.exec_driver_sql(
+            "CREATE TABLE t (a REFERENCES p ON DELETE CASCADE, b REFERENCES p NOT DEFERRABLE)"
+        )
+    keys = sa.inspect(db).get_foreign_keys("t")
+    options = {key["constrained_columns"][0]: key["options"] for key in keys}
+    assert options == {"a": {"ondelete": "CASCADE"}, "b": {"deferrable": False}}
+
+
+def test_tables_of_one_name_in_two_schemas_keep_their_own_definitions(db, monkeypatch):
+    monkeypatch.setattr("sqlalchemy_dqlite.reflection._MAX_SCANS", 0)  # as with many tables
+    with db.begin() as connection:
+        connection.exec_driver_sql("ATTACH '' AS other")
+        connection.exec_driver_sql("CREATE TABLE t (a CHECK (a > 1))")
+        connection.exec_driver_sql("CREATE TABLE other.t (a CHECK (a > 2))")
+        inspector = sa.inspect(connection)
+        assert inspector.get_check_constraints("t")[0]["sqltext"] == "a > 1"
+        assert inspector.get_check_constraints("t", "other")[0]["sqltext"] == "a > 2"
 
 
 def test_many_tables_take_few_scans_of_the_schema(db):

@@ -51,6 +51,11 @@ class Secured:
             with self.raw("secret", database=database) as raw:
                 raw.execute("CREATE TABLE kept AS SELECT 7 AS x")
 
+    def add_user(self, name: str) -> None:
+        """Add a user who may write to all databases; `who` can then be its name."""
+        with self.client("secret") as client:
+            self._passwords[name] = client.add_user(name)
+
     def options(self, who: str) -> dict[str, Any]:
         """Return the options of the driver."""
         if who == "bare.pem" and self._bare:

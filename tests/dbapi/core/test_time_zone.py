@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from contextlib import closing
+from datetime import datetime, timezone
 
 import pytest
 
@@ -68,6 +69,16 @@ def test_client_time_zone_applies_to_defaults_views_and_parameters(connect, set_
             "SELECT *, time('07:00', ?) FROM v", ("utc",), consistency=consistency
         )
         assert found.fetchall() == [("07:00:00", "07:00:00", "22:00:00")]
+
+
+def test_unix_time_is_converted_to_utc_in_any_zone(single, database, set_zone):
+    set_zone("Asia/Tokyo")
+    options = {"detect_types": dqlite_dbapi.PARSE_DECLTYPES}
+    with closing(dqlite_dbapi.connect(single.addresses, database, **options)) as connection:
+        connection.execute("CREATE TABLE t (at TIMESTAMP)")
+        connection.execute("INSERT INTO t VALUES (1000000000)")
+        (found,) = connection.execute("SELECT at FROM t").fetchone()
+    assert found == datetime(2001, 9, 9, 1, 46, 40, tzinfo=timezone.utc)
 
 
 def test_a_connection_follows_tzset(connection, set_zone):

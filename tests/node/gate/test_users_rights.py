@@ -192,6 +192,12 @@ def test_forbidden_and_missing_databases_give_the_same_error(connect):
     assert len(texts) == 1
 
 
+@pytest.mark.parametrize("name", [f"{OWN}2", OWN[:-1], OWN[1:], OWN.upper()])
+def test_right_to_a_database_does_not_cover_a_similar_name(connect, name):
+    with pytest.raises(PermissionDenied, match=f'the database "{name}"'):
+        connect("shop-writer", name)
+
+
 def test_no_statement_reaches_another_database(secured):
     with secured.raw("shop-writer", database=OWN) as raw:
         for sql in (f"ATTACH '{OTHER}' AS o", f"ATTACH '' || '{OTHER}' AS o", "VACUUM INTO 'new'"):
@@ -289,6 +295,20 @@ def test_other_users_can_neither_read_a_commit_receipt_nor_close_its_connection(
         assert {client.ask(each) for each in others} == {Outcome(UNKNOWN)}
         assert client.write("DROP TABLE receipts") == client.outcome(asker)
         assert {client.ask(each, n) for each in others for n in (0, 1)} == {Outcome(UNKNOWN)}
+
+
+@pytest.mark.parametrize(("owner", "similar"), [("client.pem", "client"), ("writer", "writer2")])
+def test_user_with_a_similar_name_sees_neither_statements_nor_receipts(secured, owner, similar):
+    """The subject of `client.pem` is "client"."""
+    secured.add_user(similar)
+    with secured.raw(owner, database=OWN) as own, secured.raw(similar, database=OWN) as other:
+        client = Enrolled(own)
+        own.execute("BEGIN IMMEDIATE")
+        client.write("UPDATE kept SET x = 1234")
+        ((listed,),) = other.read_copy("", "SELECT dqlite_writers(?)", OWN)
+        assert [each["sql"] for each in json.loads(listed)] == [""]
+        assert client.ask(other) == Outcome(UNKNOWN)
+        own.execute("ROLLBACK")
 
 
 def test_request_still_buffered_in_tls_is_settled_as_not_applied(secured):

@@ -103,6 +103,49 @@ def test_executescript_can_recreate_a_trigger_after_a_rebuild(site):
     assert "'new'" in site.sql("feed")
 
 
+def test_rebuild_keeps_the_autoincrement_counter_of_each_table(site):
+    for name, last in (("t2", 5), ("t", 70)):
+        site.script(f"CREATE TABLE {name} (id INTEGER PRIMARY KEY AUTOINCREMENT, b INTEGER)")
+        site.script(f"INSERT INTO {name} VALUES ({last}, 1); DELETE FROM {name}")
+    site.batch(widen)
+    assert sorted(site.rows("SELECT * FROM sqlite_sequence")) == [("t", 70), ("t2", 5)]
+
+
+def test_rows_keep_their_rowids_when_a_column_named_rowid_is_dropped(site):
+    site.script("CREATE TABLE t (rowid, b); INSERT INTO t (oid, rowid, b) VALUES (7, 99, 1)")
+    site.batch(lambda batch: batch.drop_column("rowid"), recreate="always")
+    assert site.rows("SELECT oid, b FROM t") == [(7, 1)]
+
+
+def test_new_integer_primary_key_gets_the_old_rowids(site):
+    site.script(SEARCH)
+    site.batch(lambda batch: batch.add_column(sa.Column("id", sa.Integer, primary_key=True)))
+    assert site.rows("SELECT id FROM t") == [(7,)]
+    assert site.rows("SELECT a FROM words('tea')") == [("green tea",)]
+
+
+def test_rebuild_keeps_triggers_in_their_order_however_they_spell_the_table(site):
+    def fired():
+        site.script("DELETE FROM calls; INSERT INTO t VALUES (1)")
+        return site.rows("SELECT * FROM calls ORDER BY rowid")
+
+    site.script("CREATE TABLE t (b INTEGER); CREATE TABLE calls (name)")
+    for name, table in (("y", "t"), ("z", "T"), ("x", "t")):
+        body = f"INSERT INTO calls VALUES ('{name}')"
+        site.script(f"CREATE TRIGGER {name} AFTER INSERT ON {table} BEGIN {body}; END")
+    before = fired()
+    assert len(before) == 3
+    site.batch(widen)
+    assert fired() == before
+
+
+@pytest.mark.parametrize("setting", [0, 1])
+def test_rebuild_restores_the_setting_of_legacy_alter_table(site, setting):
+    site.script(f"CREATE TABLE t (b INTEGER); PRAGMA legacy_alter_table = {setting}")
+    site.batch(widen)
+    assert site.rows("PRAGMA legacy_alter_table") == [(setting,)]
+
+
 def test_a_view_follows_a_column_that_is_renamed_and_changed(site):
     site.script('CREATE TABLE t (a, b); CREATE VIEW v AS SELECT "b" FROM t')
     site.script("INSERT INTO t VALUES (1, 2)")
@@ -280,6 +323,14 @@ def test_rebuild_works_in_temp_and_attached_schemas(site, schema):
     site.batch(widen, lambda batch: batch.create_index("iy", ["b"]), schema=schema)
     found = site.rows(f"SELECT name, sql LIKE '%BIGINT%' FROM {prefix}sqlite_master")
     assert found == [("t", 1), ("ix", 0), ("iy", 0)]
+
+
+def test_rebuild_in_a_named_schema_leaves_a_temporary_table_of_that_name_alone(site):
+    site.script("ATTACH '' AS other; CREATE TABLE other.t (b); CREATE TABLE temp.t (b)")
+    site.script("INSERT INTO other.t VALUES ('1'); INSERT INTO temp.t VALUES ('2')")
+    site.batch(widen, schema="other")
+    assert site.rows("SELECT b FROM other.t") == [(1,)]
+    assert site.rows("SELECT b FROM temp.t") == [("2",)]
 
 
 def test_a_virtual_table_is_not_rebuilt(site):
