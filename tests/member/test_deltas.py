@@ -10,7 +10,7 @@ import pytest
 from dqlite_dbapi import Client, Role, connect
 from dqlite_node import Node
 from tests.support.ports import reserve_port
-from tests.support.raft import APPEND_DELTA, words
+from tests.support.raft import APPEND_DELTA, APPEND_ENTRIES, words
 from tests.support.recorder import Recorder
 
 pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 MIB = 2**20
 COMMITS = 30
 PREAMBLE = words(APPEND_DELTA, 64)
+HEARTBEAT, WHOLE_ENTRY = words(APPEND_ENTRIES, 48), words(APPEND_ENTRIES, 64)  #: their preambles
 PAYLOAD = len(PREAMBLE) + 64  #: where the delta begins in its message
 
 
@@ -25,13 +26,16 @@ class Link(Recorder):
     """Flips a bit of the next delta, at the byte `damage`."""
 
     damage = None
+    after_damage = None  #: which comes first after that: HEARTBEAT or WHOLE_ENTRY
 
     def alter(self, data):
+        if self.after_damage is None and data.startswith((HEARTBEAT, WHOLE_ENTRY)):
+            self.after_damage = data[: len(PREAMBLE)]
         if self.damage is None or PREAMBLE not in data:
             return data
         altered = bytearray(data)
         altered[data.index(PREAMBLE) + PAYLOAD + self.damage] ^= 0x40
-        self.damage = None
+        self.damage = self.after_damage = None
         return altered
 
     @property
@@ -116,6 +120,7 @@ def test_deltas_do_not_refer_to_entries_that_only_the_leader_has_in_memory(pair)
 
 def test_an_entry_that_cannot_be_rebuilt_is_sent_whole_and_deltas_resume(pair):
     checksum, number_of_pages, head = 0, 11, 24
+    following = []
     for failures, place in enumerate((checksum, number_of_pages, head), 1):
         before = pair.counters(pair.follower)
         pair.link.damage = place
@@ -123,5 +128,8 @@ def test_an_entry_that_cannot_be_rebuilt_is_sent_whole_and_deltas_resume(pair):
         after = pair.counters(pair.follower)
         assert after.failed_rebuilds == failures
         assert after.rebuilds - before.rebuilds > COMMITS // 2
+        following.append(pair.link.after_damage)
+    # The follower rejects the delta itself. Only by chance does a heartbeat cross that answer.
+    assert WHOLE_ENTRY in following
     assert pair.db.execute("SELECT count(*) FROM orders").fetchall() == [(500 + 3 * COMMITS,)]
     pair.assert_equal_copies()
