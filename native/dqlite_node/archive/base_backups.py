@@ -391,7 +391,18 @@ def _count_begun(generations: list[Generation], until: float) -> int:
 def _last_base(generation: Generation, until: float) -> BaseBackup | None:
     """Return the newest base from which the timestamp `until` can be restored."""
     older = list(takewhile(lambda each: each.at <= until, generation.oldest_bases()))
-    return next(filter(generation.is_usable, reversed(older)), None)
+    usable = filter(generation.is_usable, reversed(older))
+    return next((each for each in usable if _has_all_chunks(generation, each)), None)
+
+
+def _has_all_chunks(generation: Generation, base: BaseBackup) -> bool:
+    folder = f"{generation.number:06}/data/{base.folder}/"
+    needed = {
+        f"{folder}{file_no}-{number:06}"
+        for file_no, count in enumerate(base.chunks)
+        for number in range(count)
+    }
+    return not needed or needed.issubset(generation.contents.names(folder))
 
 
 def _has_expired(generation: Generation, base: BaseBackup) -> bool:

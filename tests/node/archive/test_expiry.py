@@ -42,9 +42,10 @@ def bases(archive, log, make_writer):
     return Generation(archive, 1).bases
 
 
-def test_older_base_backup_stays_if_the_newer_one_lacks_data(archive, log, folder, bases):
+@pytest.mark.parametrize("chunk", [0, -1], ids=["first", "last"])
+def test_older_base_backup_stays_if_the_newer_one_lacks_data(archive, log, folder, bases, chunk):
     older, newer = bases
-    min(folder.glob(f"000001/data/{newer.folder}/*")).unlink()
+    sorted(folder.glob(f"000001/data/{newer.folder}/*"))[chunk].unlink()
     expire(archive, log.stamp)
     check(archive, log, older.at)
 
