@@ -27,7 +27,12 @@ WHEEL = (".ci/wheel*", ".ci/licences.py")
 INSTALLS = (".ci/installs.py",)
 SANITIZE = (".ci/sanitize.sh", ".ci/races.py")
 FUZZ = ("tests/fuzz/*",)
-MATRIX = ("tests/faults/matrix/*", "tests/faults/fuzz.py", "tests/faults/lost_entries.py")
+MATRIX = (
+    "tests/faults/matrix/*",
+    "tests/faults/transactions/*",
+    "tests/faults/fuzz.py",
+    "tests/faults/lost_entries.py",
+)
 LIFE = ("tests/faults/life/*", *MATRIX)
 DAMAGE = ("tests/faults/damage/*", *LIFE)
 OUTAGES = ("tests/faults/outages/*", "tests/faults/test_outages.py")

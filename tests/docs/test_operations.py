@@ -17,7 +17,7 @@ from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_option
 from dqlite_node import App, LocalCluster, Node
 from tests.support.hosts import Hosts
 from tests.support.leaders import wait_until_level
-from tests.support.reader import CLUSTER, Reader, blocks
+from tests.support.reader import CLUSTER, Reader, blocks, shown
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs, pytest.mark.timeout(300)]
@@ -27,12 +27,6 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 NAMES = {f"db{n + 1}:9001": each for n, each in enumerate(CLUSTER)} | {"new1:9001": "127.0.0.1:1"}
 FORKS = "../reference/forks"
 BOOK = "CREATE TABLE book (title); INSERT INTO book VALUES ('Emma')"
-
-
-def shown(page: str, words: str) -> str:
-    """The first example of a how-to page that contains `words`."""
-    found = blocks(DOCS / "how-to" / f"{page}.md", "sh", "python", "ini", "yaml")
-    return next(block.code for block in found if words in block.code)
 
 
 def has_the_book(target) -> bool:

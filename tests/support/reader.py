@@ -71,6 +71,13 @@ def blocks(page: Path, *languages: str) -> list[Block]:
     return [block for block in found if block.language in languages or not languages]
 
 
+def shown(page: str, words: str) -> str:
+    """The first example of a how-to page that contains `words`."""
+    guides = Path(__file__).resolve().parents[2] / "docs" / "how-to"
+    found = blocks(guides / f"{page}.md", "sh", "python", "ini", "yaml")
+    return next(block.code for block in found if words in block.code)
+
+
 def installed_by(extra: str, *others: str) -> set[str]:
     """The distributions that `pip install .[extra] others` brings."""
     project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]

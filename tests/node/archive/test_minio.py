@@ -16,13 +16,13 @@ from dqlite_node.archive.base_backups import remove_older
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.errors import ArchiveError
-from tests.docs.test_operations import shown
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.made_up import restored, store_base
 from tests.node.archive.test_damage import write
 from tests.node.archive.test_merger import merge
 from tests.support.components import need
 from tests.support.ports import reserve_port
+from tests.support.reader import shown
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.programs, pytest.mark.timeout(600)]
