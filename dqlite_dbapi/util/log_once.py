@@ -6,6 +6,8 @@ from collections.abc import Hashable
 
 from dqlite_dbapi.util.escaping import get_logger
 
+MAX_KEYS = 1024  #: with more different warnings, earlier ones may be logged again
+
 _seen_in_process: set[Hashable] = set()
 
 
@@ -30,5 +32,7 @@ def warn_once(
     if key is None:
         key = (message, args)
     if key not in seen:
+        if len(seen) >= MAX_KEYS:
+            seen.clear()
         seen.add(key)
         get_logger(logger).warning(message, *args, stacklevel=2)

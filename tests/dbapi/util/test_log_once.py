@@ -2,7 +2,7 @@
 
 import pytest
 
-from dqlite_dbapi.util.log_once import warn_once
+from dqlite_dbapi.util.log_once import MAX_KEYS, warn_once
 
 
 @pytest.fixture
@@ -27,3 +27,11 @@ def test_warnings_with_one_key_are_logged_once_for_each_owner(caplog, logger):
         warn_once(logger, "first", key="cause", seen=seen)
         warn_once(logger, "second", key="cause", seen=seen)
     assert logged(caplog, logger) == ["first", "first"]
+
+
+def test_memory_does_not_grow_with_ever_new_warnings(caplog, logger):
+    seen = set()
+    for number in range(MAX_KEYS + 2):
+        warn_once(logger, "%d", number, seen=seen)
+    assert len(seen) <= MAX_KEYS
+    assert len(logged(caplog, logger)) == MAX_KEYS + 2
