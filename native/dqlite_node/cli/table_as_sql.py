@@ -74,7 +74,7 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     same_values = _comparison(dict.fromkeys(names, "BINARY"), "IS")
     missing = f"FROM {_OLD_ROWS} AS old WHERE {lacks(f'{same_key} AND {same_values}')}"
 
-    # ON CONFLICT alone would not do: BEFORE INSERT triggers also run for the rows that it skips.
+    # OR IGNORE alone would not do: BEFORE INSERT triggers also run for the rows that it skips.
     conflicts = [same_key]
     for index in _unique_indexes(database, table, is_primary=False):
         if index.keys() <= set(names):
@@ -85,13 +85,15 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     yield f"CREATE TABLE {_OLD_ROWS} ({', '.join(names)});"
     yield from _old_rows(database, name, names)
     yield f"CREATE TABLE {_MISSING} AS SELECT count(*) AS total {missing};"
-    # One statement, because a row may refer to a later one.
+    # One statement, because a row may refer to a later one. OR IGNORE also applies within
+    # triggers, whose rows may have outlived the DELETE and must not be replaced.
     yield (
-        f"INSERT INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
-        f" WHERE {' AND '.join(map(lacks, conflicts))} ON CONFLICT DO NOTHING;"
+        f"INSERT OR IGNORE INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
+        f" WHERE {' AND '.join(map(lacks, conflicts))};"
     )
     yield (
-        'SELECT changes() AS restored, total - changes() AS "skipped: key taken, or row changed",'
+        "SELECT changes() AS restored,"
+        ' total - changes() AS "skipped: key taken, row changed, or constraint failed",'
         ' low AS "from key", high AS "to key"'
         f" FROM {_MISSING} LEFT JOIN (SELECT min({keys[0]}) AS low, max({keys[0]}) AS high"
         f" {missing}) ON total > changes();"

@@ -116,12 +116,24 @@ def test_table_restore_does_not_count_a_row_as_skipped_that_its_trigger_changes(
     assert restore_table(run, url, "DELETE FROM t").stdout.splitlines()[1:] == ["1,0,,"]
 
 
-def test_table_restore_fails_for_a_row_that_breaks_a_check(run, url):
+def test_table_restore_reports_a_row_that_breaks_a_check(run, url):
     execute(url, "CREATE TABLE t (a)", "INSERT INTO t VALUES (1), (-1)")
     done = restore_table(run, url, "DROP TABLE t", "CREATE TABLE t (a CHECK (a > 0))")
-    assert done.exit_code != exit_status.DONE
-    assert "CHECK constraint failed" in done.stderr
-    assert execute(url, "SELECT * FROM t") == []
+    assert done.stdout.splitlines()[1:] == ["1,1,2,2"]
+    assert execute(url, "SELECT * FROM t") == [(1,)]
+
+
+@pytest.mark.parametrize("verb", ["INSERT", "REPLACE"])
+def test_table_restore_keeps_the_rows_that_its_trigger_would_write_again(run, url, verb):
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY)",
+        "CREATE TABLE wallet (id INTEGER PRIMARY KEY, cents)",
+        f"CREATE TRIGGER opens AFTER INSERT ON t BEGIN {verb} INTO wallet VALUES (new.id, 0); END",
+        "INSERT INTO t VALUES (1)",
+    )
+    restore_table(run, url, "UPDATE wallet SET cents = 900", "DELETE FROM t")
+    assert execute(url, "SELECT id, cents FROM t JOIN wallet USING (id)") == [(1, 900)]
 
 
 def test_table_restore_accepts_a_row_whose_parent_comes_much_later(run, url):
