@@ -44,6 +44,8 @@ char *time_of(const struct raft_buffer *entry)
 
 void note_rows(struct connection *c, unsigned actions)
 {
+	sqlite3_int64 affected = sqlite3_total_changes64(c->db) - c->commit->changes_noted;
+	c->commit->changes_noted += affected;
 	if ((actions & (ACTIONS | ACTION_INSERT)) == 0) {
 		return;
 	}
@@ -53,6 +55,7 @@ void note_rows(struct connection *c, unsigned actions)
 		sqlite3_int64 count = sqlite3_changes64(c->db);
 		c->commit->changed_by |= count > 0 ? actions & ACTIONS : 0;
 		c->commit->changed_rows += count;
+		c->commit->affected_rows += count > 0 ? affected : 0;
 	}
 }
 
@@ -60,7 +63,9 @@ void forget_rows(struct connection *c)
 {
 	c->commit->changed_by = 0;
 	c->commit->changed_rows = 0;
+	c->commit->affected_rows = 0;
 	c->commit->changes_before = sqlite3_total_changes64(c->db);
+	c->commit->changes_noted = c->commit->changes_before;
 }
 
 static int64_t read_clock(clockid_t clock)
