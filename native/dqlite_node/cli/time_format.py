@@ -10,13 +10,18 @@ import click
 
 from dqlite_dbapi.util.time_format import format_time
 
-__all__ = ["NEWEST", "format_time", "parse_time"]
+__all__ = ["NEWEST", "format_time", "is_relative", "parse_time"]
 
 _AGO = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|h|d)(?: ago)?")
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 #: `now`: later than any commit, even if the clock of the machine that wrote it was ahead.
 NEWEST = 2.0**40
 _CLOCK = re.compile(r"\d?\d:\d\d(:\d\d(\.\d+)?)?")
+
+
+def is_relative(text: str) -> bool:
+    """Whether a time is counted back from now, as `20m` is."""
+    return _AGO.fullmatch(text) is not None
 
 
 def parse_time(text: str) -> float:

@@ -17,6 +17,7 @@ from dqlite_dbapi.cli.progress import progress, showing_commits
 from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_node.cli.history import read_time
+from dqlite_node.cli.time_format import is_relative
 
 if TYPE_CHECKING:
     from dqlite_node.archive.commit_states import CommitStates
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 @url_argument
 @click.option(
     "--at",
-    "time",
-    type=read_time,
     metavar="TIME",
     required=True,
     help="Undo the database's first commit after this time, as `dqlite-py history` lists it.",
@@ -52,7 +51,7 @@ if TYPE_CHECKING:
     " keys follow; references without a declaration do not.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def undo(url: Options, time: float, names: Sequence[str], new_keys: bool, yes: bool) -> None:
+def undo(url: Options, at: str, names: Sequence[str], new_keys: bool, yes: bool) -> None:
     """Take back one commit, and keep all later work.
 
     The command shows what the commit changed, and asks; a script needs --yes. Then deleted rows
@@ -66,6 +65,7 @@ def undo(url: Options, time: float, names: Sequence[str], new_keys: bool, yes: b
     from dqlite_node.archive.commit_states import first_commit_after
     from dqlite_node.undo.changes import compare
 
+    time = read_time(at)
     with _explaining_sqlite_errors(), ExitStack() as stack:
         with progress("read the history", "bytes", stays=False) as advance:
             commit = stack.enter_context(first_commit_after(url, time, advance))
@@ -77,6 +77,11 @@ def undo(url: Options, time: float, names: Sequence[str], new_keys: bool, yes: b
         if plan.tables:
             if not yes:
                 _confirm()
+            elif is_relative(at):
+                raise click.UsageError(
+                    f"nothing was undone: {at!r} may mean another commit in each run; to undo this"
+                    f" one with --yes, pass {shell_words('--at', commit.time_before)}"
+                )
             _apply(url, plan, new_keys)
 
 
@@ -93,13 +98,13 @@ def _explaining_sqlite_errors() -> Iterator[None]:
 
 
 def _show_plan(url: Options, commit: CommitStates, changes: Changes, names: Sequence[str]) -> Plan:
-    from dqlite_node.undo import apply, records, report
+    from dqlite_node.undo import apply, records, report, triggers
     from dqlite_node.undo.errors import Refused
     from dqlite_node.undo.plan import make_plan, ordinary_tables
 
     tables = ordinary_tables(changes)
     for table in tables.values():
-        for line in report.preview(changes.past, table):
+        for line in report.preview(changes.past, table, is_shared=not commit.is_single):
             say(line)
 
     if tables and not commit.is_single:
@@ -116,6 +121,8 @@ def _show_plan(url: Options, commit: CommitStates, changes: Changes, names: Sequ
         if name not in plan.tables:
             reason = "already undone" if name in undone else "not named with --table"
             say(f"skipping {table.name}: {reason}")
+    for name in triggers.irreversible_tables(changes):
+        say(f"skipping {name}: the commit changed this virtual table, so repair it with SQL")
     return plan
 
 

@@ -18,6 +18,8 @@ from dqlite_node.undo.plan import Plan
 from dqlite_node.undo.references import ForeignKey
 from dqlite_node.undo.tables import Table
 
+_BULK_ROWS = 100  #: changed rows from which a member gives a commit a log entry of its own
+
 
 @dataclass
 class Outcome:
@@ -30,6 +32,7 @@ class Outcome:
     reverted: int = 0
     new_keys: dict[int, int] = field(default_factory=dict)  #: by the old ones
     is_renumbered: bool = False  #: it has new keys, be they its own or those of its parents
+    lost_children: set[str] = field(default_factory=set)  #: tables that referred to its left rows
 
 
 def connect(url: Options | str) -> Connection[Any]:
@@ -79,7 +82,14 @@ def reverse(live: Connection[Any], plan: Plan, *, new_keys: bool) -> list[Outcom
     for key in foreign_keys:
         _check_parents(live, plan, key, outcomes)
     _record(live, plan, outcomes)
+    _count_as_bulk(live)
     return list(outcomes.values())
+
+
+def _count_as_bulk(live: Connection[Any]) -> None:
+    """Keep even a small undo from sharing its log entry, so that it can be undone alone."""
+    live.execute("CREATE TEMP TABLE dqlite_undo_padding (number)")
+    live.executemany("INSERT INTO dqlite_undo_padding VALUES (?)", [(0,)] * _BULK_ROWS)
 
 
 def _checked_schema(live: Connection[Any], plan: Plan) -> list[Definition]:
@@ -112,7 +122,8 @@ def _move_taken_keys(
                 f"other rows have taken {len(outcome.new_keys):,} of the deleted keys of"
                 f" {table.name!r}, such as {min(outcome.new_keys)}",
                 "--new-keys gives the old rows new keys; declared foreign keys follow, but"
-                " references without a declaration do not",
+                " references without a declaration do not. If you have put old rows back yourself,"
+                " delete them first, or you get them twice",
             )
         for name in keys.renumber(live, plan, table, outcome.new_keys, foreign_keys):
             outcomes[name].is_renumbered = True
@@ -123,8 +134,10 @@ def _write_old_values(live: Connection[Any], outcome: Outcome) -> None:
         outcome.reverted = rows.revert_updated(live, outcome.table)
         outcome.restored = rows.restore_deleted(live, outcome.table)
     except IntegrityError as error:
+        example = keys.taken_value(live, outcome.table)
+        conflict = f"{error.message}, such as {example}" if example else error.message
         raise Refused(
-            f"old values of {outcome.table.name!r} conflict with its current rows: {error.message}",
+            f"old values of {outcome.table.name!r} conflict with its current rows: {conflict}",
             "change or delete the rows that are in the way, and run the command again;"
             " `dqlite-py restore --at TIME --sql` shows the old rows",
         ) from error
@@ -149,6 +162,8 @@ def _check_parents(
     )
     if has_left_parents and references.needs_parents(live, key, plan.tables, only_left=True):
         raise Refused(f"rows of {key.child!r} refer to rows of {key.parent!r} that changed since")
+    if has_left_parents and references.needs_parents(live, key, plan.tables, "new", only_left=True):
+        outcomes[key.parent].lost_children.add(outcomes[key.child].table.name)
 
 
 def _record(live: Connection[Any], plan: Plan, outcomes: dict[str, Outcome]) -> None:

@@ -1,4 +1,4 @@
-"""Handles deleted rows whose keys other rows have taken since."""
+"""Handles old rows whose keys or unique values other rows have taken since."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from dqlite_dbapi import Connection
+from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.identifiers import fold
+from dqlite_dbapi.util.escaping import shortened
 from dqlite_node.undo.errors import Refused
 from dqlite_node.undo.plan import Plan
 from dqlite_node.undo.references import ForeignKey
-from dqlite_node.undo.tables import Table
+from dqlite_node.undo.tables import Table, all_of
 
 _MAX_KEY = 2**63 - 1
 
@@ -23,6 +25,33 @@ def has_own_integer_key(table: Table, keys: Sequence[ForeignKey]) -> bool:
     return not any(
         key.child == fold(table.name) and fold(column.name) in key.columns for key in keys
     )
+
+
+def taken_value(live: Connection[Any], table: Table) -> str:
+    """Return an old unique value that another row has now, or "" if no plain index shows one."""
+    columns = {each.name: each for each in table.columns}
+    query = """SELECT name FROM pragma_index_list(?, 'main') WHERE "unique" AND NOT partial"""
+    for index in live.execute(query, [table.name]).fetchall():
+        query = "SELECT name, coll FROM pragma_index_xinfo(?, 'main') WHERE key"
+        collations = dict(live.execute(query, index).fetchall())
+        if not collations.keys() <= columns.keys():
+            continue  # it has an expression, or a generated column
+
+        indexed = [columns[name] for name in collations]
+        values = ", ".join(f"CAST(quote(s.{each.old}) AS BLOB)" for each in indexed)
+        is_equal = all_of(
+            f"t.{each.sql} = s.{each.old} COLLATE {quoted(collations[each.name])}"
+            for each in indexed
+        )
+        is_unchanged = all_of(each.is_unchanged for each in indexed)
+        for row in live.execute(
+            f"SELECT {values} FROM {table.staging} s CROSS JOIN main.{table.sql} t ON {is_equal}"
+            f" WHERE NOT s.is_left AND NOT {is_unchanged} AND {table.has_key('new')} IS NOT 1"
+            " LIMIT 1"
+        ).fetchall():
+            shown = shortened(b", ".join(row).decode(errors="backslashreplace"))
+            return f"{', '.join(collations)} = {shown}"
+    return ""
 
 
 def choose_new_keys(live: Connection[Any], plan: Plan, table: Table) -> dict[int, int]:

@@ -73,8 +73,11 @@ def make_plan(changes: Changes, stamp: int, names: Sequence[str], records: set[R
 
 def _choose(changes: Changes, names: Sequence[str]) -> dict[str, Table]:
     tables = ordinary_tables(changes)
-    if not names:
-        triggers.check_virtual_tables(changes)
+    if not names and (virtual := next(triggers.irreversible_tables(changes), None)):
+        raise Refused(
+            f"the commit changed the virtual table {virtual!r}, and no trigger reverses that",
+            "name the ordinary tables with --table, and then repair the virtual one with SQL",
+        )
 
     hint = "check the time with `dqlite-py history`"
     for name in names:
@@ -94,7 +97,11 @@ def _check_keys(changes: Changes, table: Table) -> None:
 
 
 def _renumbered(table: str) -> Refused:
-    return Refused(f"another undo has given new keys to rows of {table!r}, which this one may mean")
+    return Refused(
+        f"another undo has given new keys to rows of {table!r}, which this one may mean",
+        "take that undo back; if it left out a table, run it again with all tables; otherwise give"
+        " the new rows other keys with SQL, and undo each commit without --new-keys",
+    )
 
 
 def _parents_first(tables: dict[str, Table], keys: Sequence[ForeignKey]) -> dict[str, Table]:

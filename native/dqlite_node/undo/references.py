@@ -117,16 +117,23 @@ def restores_references(database: Database, key: ForeignKey, child: Table) -> bo
 
 
 def needs_parents(
-    database: Database, key: ForeignKey, tables: Mapping[str, Table], *, only_left: bool = False
+    database: Database,
+    key: ForeignKey,
+    tables: Mapping[str, Table],
+    side: str = "old",
+    *,
+    only_left: bool = False,
 ) -> bool:
-    """Whether a restored reference means a parent that lost its key in the commit.
+    """Whether an undone reference means a parent whose key the commit changed.
 
-    Unless that parent gets its key back, any row that has the key now is another one.
+    `old`: the undo restores the reference, and the commit took the parent's key. Unless that parent
+    gets it back, any row that has the key now is another one.
+    `new`: the undo removes the reference, and the commit gave the parent its key.
     """
-    restored = _changed_values(tables[key.child], key.columns, "old")
-    lost = _changed_values(tables[key.parent], key.targets, "old")
+    undone = _changed_values(tables[key.child], key.columns, side)
+    parents = _changed_values(tables[key.parent], key.targets, side)
     if only_left:
-        lost += " AND is_left"
+        parents += " AND is_left"
     values = key.collated([f"v{at}" for at in range(len(key.columns))])
-    query = f"SELECT 1 FROM ({restored} AND NOT is_left) WHERE {values} IN ({lost}) LIMIT 1"
+    query = f"SELECT 1 FROM ({undone} AND NOT is_left) WHERE {values} IN ({parents}) LIMIT 1"
     return bool(database.execute(query).fetchall())

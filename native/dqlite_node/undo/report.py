@@ -11,16 +11,23 @@ from dqlite_node.undo.apply import Outcome
 from dqlite_node.undo.tables import Table
 
 _EXAMPLES = 3  #: rows of each kind in a preview
+_MAX_SHARED = 1000  #: the same if some may be other people's, which only the reader can tell
 _VALUE_LENGTH = 40  #: characters of a value that is no key
 
 
-def preview(past: sqlite3.Connection, table: Table) -> Iterator[str]:
-    """Yield the counts of a table's changed rows, and a few of each kind."""
+def preview(past: sqlite3.Connection, table: Table, *, is_shared: bool) -> Iterator[str]:
+    """Yield the counts of a table's changed rows, and some of each kind.
+
+    `is_shared`: they may belong to several commits.
+    """
+    limit = _MAX_SHARED if is_shared else _EXAMPLES
     yield f"{table.name}: {_counts(table.counts)}"
-    for kind in table.counts:
-        query = f"SELECT number FROM {table.staging} WHERE kind = ? LIMIT {_EXAMPLES}"
+    for kind, count in table.counts.items():
+        query = f"SELECT number FROM {table.staging} WHERE kind = ? LIMIT {limit}"
         for (number,) in past.execute(query, [kind]).fetchall():
             yield f"  {_row(past, table, number)}"
+        if count > limit:
+            yield f"  and {count - limit:,} more"
 
 
 def result(past: sqlite3.Connection, outcome: Outcome) -> Iterator[str]:
@@ -36,6 +43,8 @@ def result(past: sqlite3.Connection, outcome: Outcome) -> Iterator[str]:
         yield f"  new key: {old} -> {new}"
     for number in outcome.left:
         yield f"  left: {_row(past, outcome.table, number)}"
+    for child in sorted(outcome.lost_children):
+        yield f"  warning: left rows have lost the rows of {child!r} that the commit gave them"
 
 
 def _counts(counts: dict[str, int]) -> str:

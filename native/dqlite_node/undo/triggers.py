@@ -60,8 +60,8 @@ def table_kinds(schema: Sequence[Definition]) -> TableKinds:
     return TableKinds.of((each.name, each.sql or "") for each in schema if each.kind == "table")
 
 
-def check_virtual_tables(changes: Changes) -> None:
-    """Raise `Refused` if a virtual table has changes that no trigger will reverse."""
+def irreversible_tables(changes: Changes) -> Iterator[str]:
+    """Yield the names of the virtual tables with changes that no trigger will reverse."""
     triggers = _triggers_on(changes.schema, changes.tables)
     for name, virtual in table_kinds(changes.schema).virtual.items():
         if all(virtual.owns(each) is False for each in changes.tables):
@@ -76,11 +76,7 @@ def check_virtual_tables(changes: Changes) -> None:
         documents = changes.tables.get(f"{name}_docsize")
         counts = documents.counts if documents else {}
         if firings < max(1, counts.get("deleted", 0), counts.get("inserted", 0)):
-            raise Refused(
-                f"the commit changed the virtual table {virtual.name!r}, and no trigger reverses"
-                " that",
-                "name the ordinary tables with --table, and then repair the virtual one with SQL",
-            )
+            yield virtual.name
 
 
 def _keeps_index(trigger: Trigger, kinds: TableKinds) -> bool:

@@ -44,12 +44,13 @@ cli()
 class Shop:
     """A database in which a mistake was made right after the time `at`."""
 
-    def __init__(self, cluster, database):
+    def __init__(self, cluster, database, schema=SCHEMA, mistake="DELETE FROM item"):
         self.url = f"dqlite://{','.join(cluster.addresses)}/{database}"
         with closing(dqlite_dbapi.connect(self.url, autocommit=True)) as db:
-            db.executescript(SCHEMA)
+            db.executescript(schema)
             with db.transaction():
-                db.execute("DELETE FROM item")
+                for statement in mistake.split(";"):
+                    db.execute(statement)
                 entry = commit_states.last_entry(db)
         self.at = commit_states.time_before_commit(dqlite_dbapi.parse_options(self.url), entry)
 
@@ -116,11 +117,60 @@ def test_entry_that_may_have_several_commits_needs_table(shop, monkeypatch):
             yield commit._replace(is_single=False)
 
     monkeypatch.setattr(commit_states, "first_commit_after", as_shared)
-    assert "with --table" in shop.undo("--yes").stderr
+    refused = shop.undo("--yes")
+    assert "with --table" in refused.stderr
+    assert refused.stdout.count("  deleted id=") == 200
     assert "'itme'" in shop.undo("--yes", "--table", "itme", "--table", "log").stderr
     assert shop.state() == DAMAGED
     assert "several commits" in shop.undo("--yes", "--table", "item").stderr
     assert shop.state() == (200, 200, 1)
+
+
+def test_relative_time_needs_the_question(shop, monkeypatch):
+    exact, time = shop.at, command.read_time(shop.at)
+    monkeypatch.setattr(command, "read_time", lambda _: time)
+    shop.at = "20m"
+    done = shop.undo("--yes")
+    assert (done.exit_code, shop.state()) == (64, DAMAGED)
+    assert exact in done.stderr
+
+
+def test_virtual_table_that_is_left_out_is_named(member, database):
+    schema = f"{SCHEMA} CREATE VIRTUAL TABLE body USING fts5 (text); INSERT INTO body VALUES ('a')"
+    shop = Shop(member, database, schema, "DELETE FROM item; DELETE FROM body")
+    assert "skipping body" in shop.undo("--yes", "--table", "item", "--table", "log").stdout
+    assert shop.state() == INTACT
+
+
+def test_it_warns_if_a_left_row_loses_its_children(member, database):
+    schema = f"{SCHEMA} CREATE TABLE part (item INTEGER REFERENCES item)"
+    mistake = "INSERT INTO item VALUES (201, 'wrong'); INSERT INTO part VALUES (201)"
+    shop = Shop(member, database, schema, mistake)
+    shop.sql("UPDATE item SET name = 'edited' WHERE id = 201")
+    assert "left rows have lost the rows of 'part'" in shop.undo("--yes").stdout
+
+
+@pytest.mark.parametrize("mistake", ["DELETE FROM item", "UPDATE item SET name = id"])
+def test_refusal_names_the_unique_value_that_is_taken(member, database, mistake):
+    schema = f"{SCHEMA} CREATE UNIQUE INDEX names ON item (name COLLATE NOCASE)"
+    shop = Shop(member, database, schema, mistake)
+    shop.sql("INSERT INTO item VALUES (500, 'ITEM 17')")
+    assert "such as name = 'item 17'" in shop.undo("--yes").stderr
+
+
+def test_history_lists_a_cascade_but_not_inserts_beside_a_small_delete(member, database):
+    schema = f"{SCHEMA} CREATE TABLE part (item INTEGER REFERENCES item ON DELETE CASCADE)"
+    harmless = "INSERT INTO part SELECT 1 FROM item; DELETE FROM item WHERE id = 2"
+    shop = Shop(member, database, schema, harmless)
+    shop.url += "?foreign_keys=true"
+    shop.sql("DELETE FROM item WHERE id = 1")
+
+    listed = CliRunner().invoke(cli, ["history", shop.url]).stdout.splitlines()
+    (line,) = (each for each in listed if database in each)
+    shop.at, _, count, what = map(str.strip, line.strip("|").split("|"))
+    assert (count, what) == ("202", "deleted")
+    shop.undo("--yes")
+    assert shop.sql("SELECT count(*) FROM part") == [(200,)]
 
 
 def test_undo_can_be_undone_beside_writers(shop):

@@ -279,3 +279,12 @@ def test_triggers_do_not_fire_and_keep_their_order_for_open_transactions(scene):
         application.commit()
     assert scene.rows("SELECT line FROM log") == [(order * 2,)]
     assert scene.rows("SELECT note FROM user ORDER BY id") == [(None,), ("xx",)]
+
+
+def test_small_undo_changes_enough_rows_for_an_entry_of_its_own(scene):
+    scene.run(SHOP)
+    scene.mistake("DELETE FROM role")
+    with scene.uploaded() as (live, plan), live.transaction():
+        [(before,)] = live.execute("SELECT total_changes()").fetchall()
+        apply.reverse(live, plan, new_keys=False)
+        assert live.execute("SELECT total_changes() - ?", [before]).fetchone()[0] >= 100
