@@ -156,6 +156,9 @@ def _apply(url: Options, plan: Plan, new_keys: bool) -> None:
             say(line)
     if any(outcome.new_keys for outcome in outcomes):
         say("declared foreign keys follow the new keys; references without a declaration do not")
+    if names := [outcome.table.name for outcome in outcomes if outcome.left]:
+        tables = ", ".join(map(repr, names))
+        say(f"dqlite-py: check the left rows of {tables}: they may contain the mistake", err=True)
 
     try:
         time = time_before_commit(url, entry)

@@ -99,7 +99,9 @@ def test_it_prints_new_keys_and_left_rows_and_runs_only_once(shop):
     shop.sql("UPDATE log SET line = 'edited' WHERE rowid = 7")
     assert "--new-keys" in shop.undo("--yes").stderr
 
-    output = shop.undo("--yes", "--new-keys").stdout
+    done = shop.undo("--yes", "--new-keys")
+    output = done.stdout
+    assert "check the left rows of 'log'" in done.stderr
     assert "item: 200 restored\n  new key: 1 -> 201\n" in output
     assert "1 left because of later changes\n  left: inserted rowid=7, line='item 7'\n" in output
 
