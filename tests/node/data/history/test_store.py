@@ -49,7 +49,7 @@ def write_and_read(address, changes, every):
     """Change a database, and return what was read at some moments, with their times."""
     chance, moments = random.Random(7), []
     with closing(connect([address], "app")) as connection:
-        connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
+        connection.execute("CREATE TABLE IF NOT EXISTS t (a INTEGER PRIMARY KEY, b)")
         connection.commit()
         for number in range(changes):
             change(connection, chance)
@@ -156,10 +156,12 @@ def test_history_survives_a_restart(make_node, tmp_path):
 def test_history_stays_within_its_size_limit(make_node, eventually, tmp_path):
     limit = 300_000
     with make_node(kept_log=KEPT, kept_history=limit) as member:
-        moments = write_and_read(member.address, 150, 1)
         folder = member.data_dir / "history"
         base = Base(member.data_dir)
-        eventually(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last)
+        moments = []
+        for _ in range(2):  # the first checkpoint leaves no undo file
+            moments += write_and_read(member.address, 150, 1)
+            eventually(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last)
         eventually(lambda: closed_segments(member.data_dir)[0].first > 1)
         eventually(lambda: list(folder.glob("*.before")))
         eventually(lambda: sum(files := file_sizes(folder).values()) <= limit + max(files))
