@@ -22,6 +22,7 @@ from dqlite_node.archive.bucket import LIFECYCLE_HINT, StoreTimeout
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.longest_stop import longest_stop
 from dqlite_node.archive.objects import SECURED, BaseBackup, Objects, Position, index_of, last_of
+from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
@@ -438,9 +439,9 @@ def _remove_terms(generation: Generation) -> None:
 
 
 def _remove_branches(archive: Objects, closed: list[Branch], until: float) -> None:
-    """Remove those that were written and closed before the timestamp `until`."""
+    """Remove those that are known to have been written and closed before the timestamp `until`."""
     for name in (each.name for each in closed):
-        if archive.number(f"{name}/closed-at") >= until:
+        if archive.number(f"{name}/closed-at", if_damaged=NEWEST) >= until:
             continue
         generations = Generation.all(archive.branch(name))
 

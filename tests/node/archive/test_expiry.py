@@ -108,6 +108,13 @@ def test_retention_period_of_a_branch_begins_when_it_is_closed(archive, folder):
     assert not branches(archive)
 
 
+@pytest.mark.usefixtures("closed_branch")
+def test_branch_stays_if_the_time_of_its_closing_is_damaged(archive, folder):
+    (folder / "branch-1/closed-at").write_bytes(b"damage")
+    expire(archive, 45)
+    assert commits(folder / "branch-1", [30]) == [30]
+
+
 def test_closed_branch_stays_while_one_of_its_generations_is_recent(archive, folder, closed_branch):
     store(closed_branch, 2, 2, [10, 30, 70], Start(1, 40, 0, 0))
     expire(archive, 65)
