@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
-from textwrap import fill
 from typing import Any
 
 import matplotlib as mpl
@@ -30,7 +29,7 @@ COLOURS = {
     "driver": "tab:blue",
     "driver asyncio": "tab:green",
 }
-SIDES = {writers.OURS: "tab:blue", writers.CONCURRENT: "tab:green", writers.POSTGRES: "silver"}
+SIDES = {writers.OURS: "tab:blue", writers.POSTGRES: "silver"}
 CONNECTIONS = (1, 16, 64)
 SIZES = {**{n: f"size-{n}" for n in (10, 100, 1000, 10_000)}, 100_000: "fetch"}
 
@@ -102,20 +101,6 @@ def _loopback(summary: writers.Summary) -> Figure:
     return figure
 
 
-def _service(summary: writers.Summary) -> Figure:
-    figure, axes = plt.subplots(figsize=(10, 3.6), layout="constrained")
-    _bars(axes, summary, writers.SERVICE_CELLS)
-    axes.set_xticks(
-        range(len(writers.SERVICE)), [fill(work, 20) for work in writers.SERVICE.values()]
-    )
-    axes.set(
-        xlabel="16 writers with TLS and passwords; a round trip takes 1 ms, and a flush 2 ms",
-        ylabel="commits a second, through SQLAlchemy",
-    )
-    figure.legend(loc="outside upper center", ncols=3, frameon=False)
-    return figure
-
-
 def _save(figure: Figure, path: Path) -> None:
     drawn = BytesIO()
     figure.savefig(drawn, dpi=80)
@@ -127,11 +112,8 @@ def _save(figure: Figure, path: Path) -> None:
 def draw(report: dict[str, Any], folder: Path) -> None:
     """Write a PNG file for each kind of case that was measured."""
     folder.mkdir(parents=True, exist_ok=True)
-    measured = writers.tables(report["writers"])
-    if "writers" in measured:
+    if "writers" in writers.tables(report["writers"]):
         _save(_loopback(report["writers"]), folder / "loopback.png")
-    if "service" in measured:
-        _save(_service(report["writers"]), folder / "writers.png")
 
     if not report["cases"]:
         return

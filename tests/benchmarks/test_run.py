@@ -131,7 +131,7 @@ def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
     assert found[keys[0]]["contestants"][writers.OURS]["rate"] > 0
     assert 0 < found[keys[1]]["contestants"][writers.C]["rate"] <= 500  # 2 ms each
     assert found[keys[3]]["contestants"][writers.CONCURRENT]["rate"] > 0
-    assert {path.name for path in tmp_path.glob("*.png")} == {"loopback.png", "writers.png"}
+    assert {path.name for path in tmp_path.glob("*.png")} == {"loopback.png"}
 
 
 @pytest.mark.programs
