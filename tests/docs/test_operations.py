@@ -189,11 +189,30 @@ def test_documented_restore_undoes_an_accidental_change(
         rows = [(number, number / 3 if number else None) for number in range(50)]
         db.executemany("INSERT INTO orders VALUES (?, ?)", rows)
         db.execute(mistake)
-        name = parse_options(dqlite_url).database
-        history = reader.run("dqlite-py history - --most 1000").splitlines()
-        moment = [line.split("|")[1].strip() for line in history if f" {name} " in line][-1]
+        moment = time_before_mistake(reader, dqlite_url)
         reader.run(f"T={shlex.quote(moment)}\n{shown('go-back', words)}")
         assert db.execute("SELECT * FROM orders").fetchall() == rows
+
+
+def test_documented_repair_copies_old_values_and_keeps_later_changes(reader, dqlite_url):
+    with closing(connect(dqlite_url, autocommit=True)) as db:
+        db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY, price)")
+        rows = list(enumerate([None, "", b"\xff", 1 / 3, *range(30)]))
+        db.executemany("INSERT INTO orders VALUES (?, ?)", rows)
+        db.execute("UPDATE orders SET price = 0")
+        db.execute("UPDATE orders SET price = 99 WHERE id = 10")
+        rows[10] = (10, 99)
+
+        moment = time_before_mistake(reader, dqlite_url)
+        reader.save("repair.py", shown("go-back", "sqlite3.connect"))
+        reader.run(f"T={shlex.quote(moment)}\n{shown('go-back', '- old.db')}\npython repair.py")
+        assert db.execute("SELECT * FROM orders").fetchall() == rows
+
+
+def time_before_mistake(reader, url):
+    name = parse_options(url).database
+    history = reader.run("dqlite-py history - --most 1000").splitlines()
+    return [line.split("|")[1].strip() for line in history if f" {name} " in line][-1]
 
 
 def test_documented_recovery_restores_a_cluster_that_lost_its_quorum(

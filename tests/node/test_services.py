@@ -34,7 +34,7 @@ PATIENT = "--network-latency-ms=100"  # so that a busy machine causes no electio
 
 def scripts(page, test):
     """Return the commands that a page leaves to this test."""
-    shown = blocks(PAGE.with_name(page), "sh")
+    shown = blocks(PAGE.parent / page, "sh")
     return [block.code for block in shown if block.test and block.test.endswith(f"::{test}")]
 
 
@@ -162,8 +162,9 @@ def test_systemd_cluster_starts_and_upgrades(machines):
     login = {"user": "books", "password": here.shell(0, add_user).strip()}
     with here.connect(**login) as connection:
         connection.execute("CREATE TABLE book (title)")
-    before, as_usual, after, with_an_empty_directory = scripts(
-        "upgrade.md", "test_systemd_cluster_starts_and_upgrades"
+    before, as_usual, after = scripts("upgrade.md", "test_systemd_cluster_starts_and_upgrades")
+    (with_an_empty_directory,) = scripts(
+        "../reference/compatibility.md", "test_systemd_cluster_starts_and_upgrades"
     )
     secret = add_user.splitlines(keepends=True)[0]
     here.shell(0, secret + before)
