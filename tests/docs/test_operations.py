@@ -209,6 +209,18 @@ def test_documented_repair_copies_old_values_and_keeps_later_changes(reader, dql
         assert db.execute("SELECT * FROM orders").fetchall() == rows
 
 
+def test_documented_restore_of_a_database_ignores_the_files_of_an_earlier_try(reader, dqlite_url):
+    recipe = shown("go-back", "present.db") + shown("go-back", "--overwrite")
+    with closing(connect(dqlite_url, autocommit=True)) as db:
+        db.execute("CREATE TABLE orders (price)")
+        for count in (30, 60):
+            db.executemany("INSERT INTO orders VALUES (?)", [(5,)] * 30)
+            db.execute("UPDATE orders SET price = 0")
+            reader.run(f"T={shlex.quote(time_before_mistake(reader, dqlite_url))}\n{recipe}")
+            assert db.execute("SELECT * FROM orders").fetchall() == [(5,)] * count
+    assert len(list(reader.folder.rglob("present.db"))) == 2
+
+
 def time_before_mistake(reader, url):
     name = parse_options(url).database
     history = reader.run("dqlite-py history - --most 1000").splitlines()
@@ -281,6 +293,7 @@ def test_documented_restore_rebuilds_a_lost_cluster_from_its_archive(
     machines.reader.run("rm -r host0 host1 host2")
 
     machines.run(0, shown("continuous-backup", "history /mnt"))
+    machines.run(0, shown("continuous-backup", "--at now --address"))
     machines.run(0, shown("continuous-backup", "chown"))
     assert has_the_book(tmp_path / "books.db")
     assert has_the_book(hosts.addresses[:1])
