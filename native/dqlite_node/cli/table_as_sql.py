@@ -75,10 +75,11 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     missing = f"FROM {_OLD_ROWS} AS old WHERE {lacks(f'{same_key} AND {same_values}')}"
 
     # OR IGNORE alone would not do: BEFORE INSERT triggers also run for the rows that it skips.
-    conflicts = [same_key]
+    conditions = [lacks(same_key)]
     for index in _unique_indexes(database, table, is_primary=False):
         if index.keys() <= set(names):
-            conflicts.append(_comparison(index, "="))
+            is_free = lacks(_comparison(index, "="))
+            conditions.append(f"(NOT {_is_still_unique(table, index)} OR {is_free})")
 
     drops = [f"DROP TABLE IF EXISTS {each};" for each in (_OLD_ROWS, _MISSING)]
     yield from drops  # a failed run may have left them on this connection
@@ -89,7 +90,7 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     # triggers, whose rows may have outlived the DELETE and must not be replaced.
     yield (
         f"INSERT OR IGNORE INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
-        f" WHERE {' AND '.join(map(lacks, conflicts))};"
+        f" WHERE {' AND '.join(conditions)};"
     )
     yield (
         "SELECT changes() AS restored,"
@@ -115,6 +116,22 @@ def _unique_indexes(
         collations = dict(database.execute(query, index))
         if None not in collations:
             yield {quoted(column): quoted(collation) for column, collation in collations.items()}
+
+
+def _is_still_unique(table: str, collations: dict[str, str]) -> str:
+    """Return SQL that asks whether the live table has a unique index on these columns.
+
+    Without one, equal values are no conflict, and each lookup would scan the table.
+    """
+    wanted = ",".join(f"{column} {collation}" for column, collation in collations.items())
+    found = (
+        """SELECT group_concat(printf('"%w" "%w"', name, coll))"""
+        " FROM pragma_index_xinfo(list.name, 'main') WHERE key"
+    )
+    return (
+        f"EXISTS (SELECT 1 FROM pragma_index_list({_literal(table)}, 'main') AS list"
+        f' WHERE "unique" AND NOT partial AND ({found}) = {_literal(wanted)} COLLATE NOCASE)'
+    )
 
 
 def _comparison(collations: dict[str, str], operator: str) -> str:

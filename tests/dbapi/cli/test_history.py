@@ -106,6 +106,24 @@ def test_table_restore_reports_skipped_rows_and_fires_no_trigger_for_them(run, u
     assert execute(url, "SELECT id FROM fired") == [(2,)]
 
 
+def test_table_restore_ignores_a_unique_constraint_that_was_dropped_since(run, url):
+    create = "CREATE TABLE t (id INTEGER PRIMARY KEY, name {})"
+    execute(url, create.format("UNIQUE"), "INSERT INTO t VALUES (1, 'a')")
+    restore_table(run, url, "DROP TABLE t", create.format(""), "INSERT INTO t VALUES (2, 'a')")
+    assert execute(url, "SELECT * FROM t") == [(1, "a"), (2, "a")]
+
+
+def test_table_restore_fires_no_trigger_for_a_conflict_in_several_columns(run, url):
+    execute(
+        url,
+        """CREATE TABLE t (id INTEGER PRIMARY KEY, [a"'], b, UNIQUE (b COLLATE rtrim, [a"']))""",
+        "INSERT INTO t VALUES (1, 'a', 'b')",
+        "CREATE TRIGGER fail BEFORE INSERT ON t BEGIN SELECT raise(ABORT, 'fired'); END",
+    )
+    done = restore_table(run, url, "UPDATE t SET id = 2, b = 'b '")
+    assert done.stdout.splitlines()[1:] == ["0,1,1,1"], done.stderr
+
+
 def test_table_restore_does_not_count_a_row_as_skipped_that_its_trigger_changes(run, url):
     execute(
         url,
