@@ -14,8 +14,8 @@ from dqlite_dbapi.util.escaping import printable
 
 _MAX_STATEMENT = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
-_OLD_ROWS = "temp.dqlite_old_rows"
-_MISSING = "temp.dqlite_missing"  #: has the number of old rows that the table lacked
+_OLD_ROWS = "temp.dqlite_old_rows"  #: one batch of them
+_COUNTS = "temp.dqlite_counts"  #: for each batch, how many rows were missing and restored
 
 
 def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
@@ -55,6 +55,7 @@ def _if_not_exists(sql: str) -> str:
 
 
 def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
+    """Yield the rows in batches, so that no statement's duration grows with the table."""
     name = quoted(table)
     columns = database.execute(f"PRAGMA table_xinfo({name})").fetchall()
     # A row of table_xinfo has the name at index 1, `pk` at 5, and `hidden` at 6.
@@ -64,7 +65,40 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
         taken = {column[1].lower() for column in columns}
         keys = [each for each in ("rowid", "_rowid_", "oid") if each not in taken][:1]
         names += keys
-    keys = keys or names
+    has_key = " AND ".join(f"{key} IS NOT NULL" for key in keys) or "0"
+    restore_batch = _batch_statements(database, table, names, keys or names)
+
+    drops = [f"DROP TABLE IF EXISTS {each};" for each in (_OLD_ROWS, _COUNTS)]
+    yield from drops  # a failed run may have left them on this connection
+    yield f"CREATE TABLE {_OLD_ROWS} ({', '.join(names)});"
+    yield f"CREATE TABLE {_COUNTS} (missing, restored, low, high);"
+    parents = """SELECT 1 FROM pragma_foreign_key_list(?) WHERE "table" = ? COLLATE NOCASE"""
+    if database.execute(parents, [table, table]).fetchall():
+        yield "PRAGMA defer_foreign_keys = ON;"  # a row may refer to one of a later batch
+
+    query = f"SELECT {', '.join(names)} FROM {name}"
+    for batch in _old_rows(database, f"{query} WHERE {has_key}"):
+        yield batch
+        yield from restore_batch
+    # Rows without a key form one batch, or the first ones would seem to have taken the others' key.
+    yield from _old_rows(database, f"{query} WHERE NOT ({has_key})")
+    yield from restore_batch
+
+    skipped = "sum(missing) - sum(restored)"
+    yield (
+        "SELECT sum(restored) AS restored,"
+        f' {skipped} AS "skipped: key taken, row changed, or constraint failed",'
+        f' CASE WHEN {skipped} > 0 THEN min(low) END AS "from key",'
+        f' CASE WHEN {skipped} > 0 THEN max(high) END AS "to key" FROM {_COUNTS};'
+    )
+    yield from drops
+
+
+def _batch_statements(
+    database: sqlite3.Connection, table: str, names: list[str], keys: list[str]
+) -> list[str]:
+    """Return SQL that moves the missing rows of a batch into the table, and counts them."""
+    name = quoted(table)
 
     def lacks(condition: str) -> str:
         return f"NOT EXISTS (SELECT 1 FROM main.{name} AS live WHERE {condition})"
@@ -81,25 +115,19 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
             is_free = lacks(_comparison(index, "="))
             conditions.append(f"(NOT {_is_still_unique(table, index)} OR {is_free})")
 
-    drops = [f"DROP TABLE IF EXISTS {each};" for each in (_OLD_ROWS, _MISSING)]
-    yield from drops  # a failed run may have left them on this connection
-    yield f"CREATE TABLE {_OLD_ROWS} ({', '.join(names)});"
-    yield from _old_rows(database, name, names)
-    yield f"CREATE TABLE {_MISSING} AS SELECT count(*) AS total {missing};"
-    # One statement, because a row may refer to a later one. OR IGNORE also applies within
-    # triggers, whose rows may have outlived the DELETE and must not be replaced.
-    yield (
+    # OR IGNORE also applies within triggers, whose rows may have outlived the DELETE and must not
+    # be replaced.
+    insert = (
         f"INSERT OR IGNORE INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
         f" WHERE {' AND '.join(conditions)};"
     )
-    yield (
-        "SELECT changes() AS restored,"
-        ' total - changes() AS "skipped: key taken, row changed, or constraint failed",'
-        ' low AS "from key", high AS "to key"'
-        f" FROM {_MISSING} LEFT JOIN (SELECT min({keys[0]}) AS low, max({keys[0]}) AS high"
-        f" {missing}) ON total > changes();"
-    )
-    yield from drops
+    result = f"SELECT changes(), min({keys[0]}), max({keys[0]}) {missing}"
+    return [
+        f"INSERT INTO {_COUNTS} (missing) SELECT count(*) {missing};",
+        insert,
+        f"INSERT INTO {_COUNTS} (restored, low, high) {result};",
+        f"DELETE FROM {_OLD_ROWS};",
+    ]
 
 
 def _unique_indexes(
@@ -141,11 +169,11 @@ def _comparison(collations: dict[str, str], operator: str) -> str:
     return f"({live}) {operator} ({old})"
 
 
-def _old_rows(database: sqlite3.Connection, name: str, names: list[str]) -> Iterator[str]:
+def _old_rows(database: sqlite3.Connection, query: str) -> Iterator[str]:
     head = f"INSERT INTO {_OLD_ROWS} VALUES\n"
     lines: list[str] = []
     size = 0
-    for row in database.execute(f"SELECT {', '.join(names)} FROM {name}"):
+    for row in database.execute(query):
         lines.append(f"({','.join(map(_literal, row))})")
         size += len(lines[-1])
         if size >= _MAX_STATEMENT:

@@ -8,6 +8,7 @@ import sqlite3
 import threading
 import time
 from contextlib import closing
+from itertools import pairwise
 
 import click
 import pytest
@@ -162,6 +163,49 @@ def test_table_restore_accepts_a_row_whose_parent_comes_much_later(run, url):
     )
     done = restore_table(run, f"{url}?foreign_keys=true", "DELETE FROM t")
     assert execute(url, "SELECT id, parent FROM t") == [(1, 2), (2, None)], done.stderr
+
+
+def test_table_restore_inserts_in_batches_and_adds_up_their_counts(run, url):
+    """One statement for a large table would exceed `timeout` or `statement_timeout`."""
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, pad)",
+        "INSERT INTO t SELECT value, zeroblob(70000) FROM json_each('[1, 2, 3, 4, 5]')",
+    )
+    text = run("restore", url, "--at", "now", "--table", "t").stdout
+    execute(url, "DELETE FROM t", "INSERT INTO t VALUES (2, 'new'), (4, 'new')")
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+        changes = []
+        database.set_trace_callback(lambda _: changes.append(database.total_changes))
+        database.executescript(text)
+    assert max(after - earlier for earlier, after in pairwise(changes)) == 1
+
+    done = run("sql", url, "--transaction", "--format", "csv", text=text)
+    assert done.stdout.splitlines()[1:] == ["3,2,2,4"], done.stderr
+    assert execute(url, "SELECT id FROM t WHERE typeof(pad) = 'blob'") == [(1,), (3,), (5,)]
+
+
+def test_table_restore_keeps_all_rows_with_null_in_their_key(run, url):
+    execute(
+        url,
+        "CREATE TABLE t (id TEXT PRIMARY KEY, pad)",
+        "INSERT INTO t SELECT value, zeroblob(70000) FROM json_each('[null, 1, null, null]')",
+    )
+    done = restore_table(run, url, "DROP TABLE t")
+    assert done.stdout.splitlines()[1:] == ["4,0,,"], done.stderr
+    assert execute(url, "SELECT count(*), count(id) FROM t") == [(4, 1)]
+
+
+def test_table_restore_stores_nothing_if_a_parent_in_the_table_is_missing(run, url):
+    execute(
+        f"{url}?foreign_keys=false",
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, parent REFERENCES t)",
+        "INSERT INTO t VALUES (1, NULL), (2, 9)",
+    )
+    done = restore_table(run, f"{url}?foreign_keys=true", "DELETE FROM t")
+    assert done.exit_code == exit_status.FAILED
+    assert "FOREIGN KEY" in done.stderr
+    assert execute(url, "SELECT * FROM t") == []
 
 
 def test_restore_warns_that_only_the_last_table_counts(run, orders):
