@@ -221,6 +221,15 @@ def test_documented_restore_of_a_database_ignores_the_files_of_an_earlier_try(re
     assert len(list(reader.folder.rglob("present.db"))) == 2
 
 
+def test_documented_return_to_a_file_keeps_its_later_rows_when_repeated(reader):
+    reader.save("app.py", shown("any-program", "INSERT INTO runs"))
+    reader.run('URL=$DQLITE_URL; dqlite-py run --link "app.db=$URL" python app.py')
+    recipe = shown("any-program", "dumped.db")
+    assert "run 2" in reader.run(recipe)
+    assert "app.db is a SQLite file" in reader.run(recipe)
+    assert "run 3" in reader.run("python app.py")
+
+
 def time_before_mistake(reader, url):
     name = parse_options(url).database
     history = reader.run("dqlite-py history - --most 1000").splitlines()
