@@ -76,7 +76,7 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     if database.execute(parents, [table, table]).fetchall():
         yield "PRAGMA defer_foreign_keys = ON;"  # a row may refer to one of a later batch
 
-    query = f"SELECT {', '.join(names)} FROM {name}"
+    query = f"SELECT {', '.join(names)} FROM {name} NOT INDEXED"  # keeps the order of the rows
     for batch in _old_rows(database, f"{query} WHERE {has_key}"):
         yield batch
         yield from restore_batch

@@ -185,6 +185,12 @@ def test_table_restore_inserts_in_batches_and_adds_up_their_counts(run, url):
     assert execute(url, "SELECT id FROM t WHERE typeof(pad) = 'blob'") == [(1,), (3,), (5,)]
 
 
+def test_table_restore_keeps_the_order_of_the_rows(run, url):
+    execute(url, "CREATE TABLE t (a, b, PRIMARY KEY (a, b))", "INSERT INTO t VALUES (2, 0), (1, 0)")
+    restore_table(run, url, "DROP TABLE t")
+    assert execute(url, "SELECT a FROM t ORDER BY rowid") == [(2,), (1,)]
+
+
 def test_table_restore_keeps_all_rows_with_null_in_their_key(run, url):
     execute(
         url,
