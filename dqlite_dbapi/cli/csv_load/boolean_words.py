@@ -3,13 +3,14 @@
 # ruff: noqa: S608 - names cannot be parameters; they are quoted
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from dqlite_dbapi import Connection
 from dqlite_dbapi.cli.csv_load.columns import Column
 from dqlite_dbapi.cli.csv_load.inference import BOOLEANS
 from dqlite_dbapi.sql import quoted
-from dqlite_dbapi.sql.ddl import Definition
+from dqlite_dbapi.sql.ddl import Clause, Definition
 from dqlite_dbapi.sql.identifiers import fold, literal
 
 _DEFINITION = (
@@ -20,17 +21,21 @@ _TRUE_WORDS = ", ".join(literal(word) for word, value in BOOLEANS.items() if val
 
 
 def check_names_words(connection: Connection[Any], table: str, column: Column) -> bool:
-    """Whether a CHECK on this column alone names a word such as 't'."""
+    """Whether a CHECK compares this column with a word such as 't'."""
     row = connection.execute(_DEFINITION, (table,)).fetchone()
     if row is None:  # a view or a virtual table
         return False
 
-    for check, _ in Definition.parse(table, row[0]).clauses("CHECK"):
-        names = {token.name for token in check.references}
-        strings = {token.name for token in check.body if token.kind == "string"}
-        if names == {fold(column.name)} and not strings.isdisjoint(BOOLEANS):
-            return True
-    return False
+    checks = Definition.parse(table, row[0]).clauses("CHECK")
+    return any(fold(column.name) in _compared_with_words(check) for check, _ in checks)
+
+
+def _compared_with_words(check: Clause) -> Iterator[str]:
+    """For each word such as 't', yield the last column before it, or else the first one."""
+    for token in check.body:
+        if token.kind == "string" and token.name in BOOLEANS:
+            before = [each for each in check.references if each.start < token.start]
+            yield from (each.name for each in before[-1:] or check.references[:1])
 
 
 def stored_words(connection: Connection[Any], table: str, column: Column) -> list[str]:

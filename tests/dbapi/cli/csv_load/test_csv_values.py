@@ -143,6 +143,9 @@ def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
     [
         ("CHECK (b IN ('t', 'f'))", "f"),
         (", CHECK (upper(B) IN ('T', 'F'))", "f"),
+        ("CHECK ('f' = b)", "f"),
+        ("CHECK (a = 'z' OR b IN ('t', 'f'))", "f"),
+        (", CHECK ((b = 'f') = (a IS NOT NULL))", "f"),
         ("CHECK (b IN (0, 1))", 0),
         (", CHECK (b OR a = 'no')", 0),
     ],
