@@ -219,6 +219,17 @@ def test_column_that_is_left_out_does_not_change_other_names(load, url, columns)
     assert read(url, "SELECT [?_3] FROM t") == [("x",)]
 
 
+def test_later_file_fills_a_column_that_was_left_out_once_it_is_added(load, run, url, tmp_path):
+    load("id,a,\n1,x,\n")
+    later = tmp_path / "t.csv"
+    later.write_text("id,a,\n2,y,z\n")
+    assert "add the columns" in run("load", url, later).stderr
+
+    run("sql", url, 'ALTER TABLE t ADD "?" TEXT')
+    run("load", url, later)
+    assert read(url, "SELECT * FROM t") == [(1, "x", None), (2, "y", "z")]
+
+
 def test_late_value_in_an_unnamed_last_column_is_refused(load, url):
     text = "id,a,\n" + "1,x,\n" * 10_000 + "2,y,z\n"
     told = load(text, columns="id INT, a TEXT", status=exit_status.FAILED)
