@@ -55,7 +55,7 @@ def _if_not_exists(sql: str) -> str:
 
 
 def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
-    """Yield the rows in batches, so that no statement's duration grows with the table."""
+    """Yield the rows that have a key in batches, so that a large table needs no long statement."""
     name = quoted(table)
     columns = database.execute(f"PRAGMA table_xinfo({name})").fetchall()
     # A row of table_xinfo has the name at index 1, `pk` at 5, and `hidden` at 6.
