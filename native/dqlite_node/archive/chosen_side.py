@@ -13,6 +13,7 @@ from typing import NamedTuple
 from dqlite_node.archive.branches import Branch, branches, kept_branches, shared_until
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Objects
+from dqlite_node.errors import FileDamaged
 
 
 class Part(NamedTuple):
@@ -60,10 +61,22 @@ def main_line_parts(archive: Objects) -> Iterator[Part]:
     A kept branch's cluster repeats older commits there, which count only after the fork has ended.
     """
     kept = kept_branches(archive, branches(archive))
-    ends = {number: archive.number(f"{each.name}/closed-at") for number, each in kept.items()}
+    ends = {number: _closed_at(archive, each) for number, each in kept.items()}
     for generation in _newest_first(archive):
         earlier = (end for number, end in ends.items() if number <= generation.number)
         yield Part(generation, max(earlier, default=0))
+
+
+def _closed_at(archive: Objects, branch: Branch) -> int:
+    """Return when a branch's fork ended, or 0 if that is not recorded. Raises FileDamaged."""
+    try:
+        return int(archive.find(f"{branch.name}/closed-at") or 0)
+    except FileDamaged as error:
+        error.hint = (
+            "it has the time when the fork ended; if you remove that object, a restore to a time"
+            " shortly before that end may give the side that was kept, so check the rows"
+        )
+        raise
 
 
 def _newest_first(archive: Objects) -> Iterator[Generation]:

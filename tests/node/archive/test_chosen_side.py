@@ -90,6 +90,19 @@ def test_each_branch_still_restores_its_own_commits_after_the_takeover(archive, 
             commits(folder / name, [NEWEST])
 
 
+def test_abandoned_side_is_refused_if_the_time_of_the_forks_end_is_damaged(archive, folder):
+    assign(archive, 2, "branch-1")
+    take_over(archive)
+    closed_at = folder / "branch-1/closed-at"
+    closed_at.write_bytes(b"damage")
+    assert commits(folder) == FIRST_BRANCH
+    with pytest.raises(ArchiveError, match=r"branch-1/closed-at.*remove that object"):
+        commits(folder / "branch-0")
+
+    closed_at.unlink()
+    assert commits(folder / "branch-0", [45]) == [40]
+
+
 def test_history_lists_the_chosen_side_and_names_the_others(archive, caplog):
     assign(archive, 2, "branch-1")
     take_over(archive)
