@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Any
 
 from dqlite_dbapi import Connection
@@ -31,11 +32,11 @@ def check_names_words(connection: Connection[Any], table: str, column: Column) -
 
 
 def _compared_with_words(check: Clause) -> Iterator[str]:
-    """For each word such as 't', yield the last column before it, or else the first one."""
-    for token in check.body:
-        if token.kind == "string" and token.name in BOOLEANS:
-            before = [each for each in check.references if each.start < token.start]
-            yield from (each.name for each in before[-1:] or check.references[:1])
+    """Yield the columns of each condition that has a word such as 't'. AND and OR separate them."""
+    for _, tokens in groupby(check.body, lambda token: token.upper in ("AND", "OR")):
+        condition = set(tokens)
+        if any(token.kind == "string" and token.name in BOOLEANS for token in condition):
+            yield from (token.name for token in check.references if token in condition)
 
 
 def stored_words(connection: Connection[Any], table: str, column: Column) -> list[str]:
