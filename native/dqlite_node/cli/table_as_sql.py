@@ -41,9 +41,22 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
 
     first, *others = (_if_not_exists(sql) for (sql,) in rows)
     yield first
+
+    early = []
+    if _refers_to_itself(database, table):
+        yield "PRAGMA defer_foreign_keys = ON;"  # a row may refer to one of a later batch
+        # Until that one comes, SQLite looks for the children of each new row, which needs an index.
+        early = [sql for sql in others if sql.upper().startswith("CREATE INDEX")]
+    yield from early
+
     yield from _inserts(database, table)
     yield from _sequence(database, table)
-    yield from others
+    yield from (sql for sql in others if sql not in early)
+
+
+def _refers_to_itself(database: sqlite3.Connection, table: str) -> bool:
+    query = """SELECT 1 FROM pragma_foreign_key_list(?) WHERE "table" = ? COLLATE NOCASE"""
+    return bool(database.execute(query, [table, table]).fetchall())
 
 
 def _if_not_exists(sql: str) -> str:
@@ -72,9 +85,6 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     yield from drops  # a failed run may have left them on this connection
     yield f"CREATE TABLE {_OLD_ROWS} ({', '.join(names)});"
     yield f"CREATE TABLE {_COUNTS} (missing, restored, low, high);"
-    parents = """SELECT 1 FROM pragma_foreign_key_list(?) WHERE "table" = ? COLLATE NOCASE"""
-    if database.execute(parents, [table, table]).fetchall():
-        yield "PRAGMA defer_foreign_keys = ON;"  # a row may refer to one of a later batch
 
     query = f"SELECT {', '.join(names)} FROM {name} NOT INDEXED"  # keeps the order of the rows
     for batch in _old_rows(database, f"{query} WHERE {has_key}"):
@@ -121,11 +131,12 @@ def _batch_statements(
         f"INSERT OR IGNORE INTO main.{name} ({', '.join(names)}) SELECT * FROM {_OLD_ROWS} AS old"
         f" WHERE {' AND '.join(conditions)};"
     )
-    result = f"SELECT changes(), min({keys[0]}), max({keys[0]}) {missing}"
     return [
         f"INSERT INTO {_COUNTS} (missing) SELECT count(*) {missing};",
         insert,
-        f"INSERT INTO {_COUNTS} (restored, low, high) {result};",
+        # An INSERT with a SELECT would first make FTS5 write its index, which alters changes().
+        f"INSERT INTO {_COUNTS} (restored) VALUES (changes());",
+        f"INSERT INTO {_COUNTS} (low, high) SELECT min({keys[0]}), max({keys[0]}) {missing};",
         f"DELETE FROM {_OLD_ROWS};",
     ]
 

@@ -191,6 +191,36 @@ def test_table_restore_keeps_the_order_of_the_rows(run, url):
     assert execute(url, "SELECT a FROM t ORDER BY rowid") == [(2,), (1,)]
 
 
+def test_table_restore_counts_rows_that_a_trigger_adds_to_a_full_text_index(run, url):
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, body)",
+        "INSERT INTO t SELECT value, 'word' FROM json_each('[1, 2, 3, 4, 5]')",
+        "CREATE VIRTUAL TABLE search USING fts5(body)",
+        "CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO search VALUES (new.body); END",
+    )
+    done = restore_table(run, url, "DELETE FROM t")
+    assert done.stdout.splitlines()[1:] == ["5,0,,"], done.stderr
+
+
+def test_table_restore_does_not_scan_for_children_while_a_parent_is_still_to_come(run, url):
+    rows = 3000
+    execute(
+        url,
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES t)",
+        "CREATE INDEX children ON t (parent)",
+        f"INSERT INTO t (id) SELECT value FROM json_each('{list(range(1, rows + 1))}')",
+        f"UPDATE t SET parent = {rows} WHERE id = 1",
+    )
+    text = run("restore", url, "--at", "now", "--table", "t").stdout
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+        thousands_of_steps = []
+        database.set_progress_handler(lambda: thousands_of_steps.append(1), 1000)
+        database.executescript(f"PRAGMA foreign_keys = ON; BEGIN; {text} COMMIT")
+        assert database.execute("SELECT count(*) FROM t").fetchone() == (rows,)
+    assert len(thousands_of_steps) < rows
+
+
 def test_table_restore_keeps_all_rows_with_null_in_their_key(run, url):
     execute(
         url,
