@@ -49,13 +49,25 @@ def write_and_read(address, changes, every):
     """Change a database, and return what was read at some moments, with their times."""
     chance, moments = random.Random(7), []
     with closing(connect([address], "app")) as connection:
-        connection.execute("CREATE TABLE IF NOT EXISTS t (a INTEGER PRIMARY KEY, b)")
+        connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
         connection.commit()
         for number in range(changes):
             change(connection, chance)
             if number % every == 0:
                 found = connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
                 connection.commit()
+                moments.append((time.time(), found))
+    return moments
+
+
+def update_one_row_and_read(address, changes, every):
+    """Like `write_and_read`, with small commits, of which about 60 fill a segment."""
+    moments = []
+    with closing(connect([address], "app", autocommit=True)) as connection:
+        for number in range(changes):
+            connection.execute("REPLACE INTO t VALUES (-1, ?)", [number])
+            if number % every == 0:
+                found = connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
                 moments.append((time.time(), found))
     return moments
 
@@ -158,9 +170,10 @@ def test_history_stays_within_its_size_limit(make_node, eventually, tmp_path):
     with make_node(kept_log=KEPT, kept_history=limit) as member:
         folder = member.data_dir / "history"
         base = Base(member.data_dir)
-        moments = []
-        for _ in range(2):  # the first checkpoint leaves no undo file
-            moments += write_and_read(member.address, 150, 1)
+        moments = write_and_read(member.address, 150, 1)
+        # An undo file for those changes may exceed the limit by itself. The second round's cannot.
+        for _ in range(2):
+            moments += update_one_row_and_read(member.address, 150, 10)
             eventually(lambda: base.checkpoint.index == closed_segments(member.data_dir)[-1].last)
         eventually(lambda: closed_segments(member.data_dir)[0].first > 1)
         eventually(lambda: list(folder.glob("*.before")))
