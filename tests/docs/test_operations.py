@@ -230,6 +230,20 @@ def test_documented_return_to_a_file_keeps_its_later_rows_when_repeated(reader):
     assert "run 3" in reader.run("python app.py")
 
 
+def test_documented_return_to_a_copied_directory_needs_the_name_of_the_copy(reader):
+    sql = "dqlite-py sql 'dqlite:///shop?dir=data' --format csv"
+    reader.run(f"{sql} 'CREATE TABLE t AS SELECT 1 AS a'")
+    name = reader.run(shown("directory", "mktemp"))
+    reader.run(f"{sql} 'UPDATE t SET a = 2'")
+
+    go_back = shown("directory", ".replaced")
+    for wrong in ("unset BACKUP", "BACKUP=mistyped"):
+        reader.run(f"{wrong}; ! (\n{go_back}\n)")
+        assert reader.run(f"{sql} 'SELECT a FROM t'").split() == ["a", "2"]
+    reader.run(f"{name}\n{go_back}")
+    assert reader.run(f"{sql} 'SELECT a FROM t'").split() == ["a", "1"]
+
+
 def time_before_mistake(reader, url):
     name = parse_options(url).database
     history = reader.run("dqlite-py history - --most 1000").splitlines()
