@@ -32,9 +32,10 @@ void count_sent_bytes(unsigned long long id)
 void describe_replication(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	char *text = sqlite3_mprintf("{\"sent_bytes\":%llu,\"sent_deltas\":%llu,\"rebuilds\":%llu,\"failed_rebuilds\":%llu}",
+	char *text = sqlite3_mprintf("{\"sent_bytes\":%llu,\"sent_deltas\":%llu,\"rebuilds\":%llu,\"failed_rebuilds\":%llu,"
+				     "\"max_pipelined_entries\":%u}",
 				     atomic_load(&sent_bytes), atomic_load(&sent_deltas), atomic_load(&rebuilds),
-				     atomic_load(&failed_rebuilds));
+				     atomic_load(&failed_rebuilds), max_pipelined_entries());
 	sqlite3_result_text(context, text, -1, sqlite3_free);
 }
 
