@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 COMMITS = 200
 
 
-def test_thread_id_is_not_fetched_from_the_kernel_for_each_commit(interposer, tmp_path):
+def test_ids_are_not_fetched_from_the_kernel_for_each_commit(interposer, tmp_path):
     counter = tmp_path / "counter"
     with (
         interposer("counted ids", counter),

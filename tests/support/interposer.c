@@ -49,6 +49,24 @@ int unlink(const char *path)
 	return REAL(unlink)(path);
 }
 
+static void count_id(void)
+{
+	char counter[PATH_MAX];
+	FILE *file = is_on("counted ids", counter) ? fopen(counter, "a") : NULL;
+	if (file != NULL) {
+		fputc('.', file);
+		fclose(file);
+	}
+}
+
+extern pid_t __getpid(void); /* is not counted */
+
+pid_t getpid(void)
+{
+	count_id();
+	return __getpid();
+}
+
 /* libdqlite writes its log by asynchronous I/O. Its event loop tries first, and asks a thread if that would have to wait. */
 long syscall(long number, ...)
 {
@@ -59,18 +77,15 @@ long syscall(long number, ...)
 		a[i] = va_arg(arguments, long);
 	}
 	va_end(arguments);
-	char counter[PATH_MAX];
-	FILE *file = number == SYS_gettid && is_on("counted ids", counter) ? fopen(counter, "a") : NULL;
-	if (file != NULL) {
-		fputc('.', file);
-		fclose(file);
+	if (number == SYS_gettid) {
+		count_id();
 	}
 	long long refusal = number == SYS_io_setup ? number_of("no aio") : 0;
 	if (refusal > 0) {
 		errno = (int)refusal;
 		return -1;
 	}
-	while (number == SYS_io_submit && number_of("hanging log") == getpid()) {
+	while (number == SYS_io_submit && number_of("hanging log") == __getpid()) {
 		if ((*(struct iocb **)a[2])->aio_flags & IOCB_FLAG_RESFD) {
 			errno = EAGAIN;
 			return -1;
@@ -97,7 +112,7 @@ int clock_gettime(clockid_t clock, struct timespec *now)
 	int rc = real(clock, now);
 	if (rc == 0 && clock == CLOCK_REALTIME) {
 		char own[32], argument[PATH_MAX];
-		snprintf(own, sizeof own, "clock of %d", getpid());
+		snprintf(own, sizeof own, "clock of %d", __getpid());
 		now->tv_sec += is_on("clock ahead", argument) || is_on(own, argument) ? atoll(argument) : 0;
 	}
 	return rc;
@@ -117,7 +132,7 @@ void *realloc(void *memory, size_t size)
 void *malloc(size_t size)
 {
 	extern void *__libc_malloc(size_t size);
-	if (size == 7 * sizeof(void *) && number_of("no tasks") == getpid()) {
+	if (size == 7 * sizeof(void *) && number_of("no tasks") == __getpid()) {
 		errno = ENOMEM;
 		return NULL;
 	}

@@ -12,7 +12,7 @@
 | `no memory` | bytes | `realloc` fails for exactly this size |
 | `no tasks` | a pid | this process has no memory to give work to another thread |
 | `no descriptor` | a path | `open` of this file fails with EMFILE |
-| `counted ids` | a path | each time that a thread asks for its id, this file grows by a byte |
+| `counted ids` | a path | this file grows by a byte with each call of `gettid` or `getpid` |
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-/* Asks the kernel only once for the id of a thread.
+/* Asks the kernel only once for the ids of the process and of a thread.
  *
- * libdqlite keeps a trace of its last steps, which it prints if an assertion fails. It asks for the id with each record: some
+ * libdqlite keeps a trace of its last steps, which it prints if an assertion fails. It asks for an id with each record: some
  * 100 system calls for a commit.
  *
- * This can go when libdqlite remembers the id itself: tests/member/test_thread_id.py passes without it.
+ * This can go when libdqlite remembers the ids itself: tests/member/test_thread_id.py passes without it.
  */
 #include "engine.h"
 
@@ -11,6 +11,12 @@
 #include <sys/syscall.h>
 
 enum { MOST_ARGUMENTS = 6 }; /* of a system call. Like the C library, this passes on all of them, whatever was given */
+
+pid_t __wrap_getpid(void)
+{
+	static _Thread_local pid_t id;
+	return id != 0 ? id : (id = getpid());
+}
 
 long __wrap_syscall(long number, ...)
 {
