@@ -11,6 +11,12 @@ struct raft_io_send;
 struct raft_message;
 struct uv_buf_t;
 
+/* appends.c */
+/* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
+unsigned long long first_unwritten(void);
+/* Whether this is a follower's answer to entries, and the answer to later ones of the same write follows at once. */
+bool is_superseded_answer(const struct raft_message *message);
+
 /* archive.c */
 /* `term`: the one in which this member leads; 0 if it does not. */
 void note_leadership(unsigned long long term);
@@ -168,8 +174,6 @@ bool awaits_idle_leader(struct raft *r);
 /* leadership.c */
 /* By this member's own list. */
 bool is_voter(const struct raft *r);
-/* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
-unsigned long long first_unwritten(void);
 
 /* loading.c */
 struct closed_segment {

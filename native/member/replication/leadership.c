@@ -14,7 +14,6 @@
 #include "engine.h"
 #include "inside.h"
 
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sysexits.h>
@@ -101,61 +100,6 @@ void __wrap_raft_close(struct raft *r, void (*done)(struct raft *r))
 int __wrap_raft_barrier(struct raft *r, struct raft_barrier *request, raft_barrier_cb done)
 {
 	return can_write_log() ? raft_barrier(r, request, done) : RAFT_NOTLEADER;
-}
-
-/* If entries of the log cannot be written, libdqlite drops them and goes on. But the others may have written them meanwhile:
- * then they are committed, and it aborts. Or it has already numbered the next file, and the next start refuses that.
- */
-static _Thread_local struct append {
-	struct append *next;
-	struct raft_io_append *request;
-	raft_io_append_cb done;
-	unsigned long long first; /* entry */
-} *appends, *last_append; /* those under way, in the order in which they end */
-
-unsigned long long first_unwritten(void)
-{
-	return appends == NULL ? ULLONG_MAX : appends->first;
-}
-
-static void finish_append(struct raft_io_append *request, int status)
-{
-	if (!is_member_stopping()) {
-		end_on_error(status, "the disk returned an error for a write to the log");
-	}
-	struct append **place = &appends, *before = NULL;
-	while ((*place)->request != request) { /* a stop cancels later ones first */
-		before = *place;
-		place = &before->next;
-	}
-	struct append *append = *place;
-	raft_io_append_cb done = append->done;
-	*place = append->next;
-	if (append == last_append) {
-		last_append = before;
-	}
-	free(append);
-	done(request, status);
-	send_parts();
-}
-
-int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const struct raft_entry *entries, unsigned count,
-		    raft_io_append_cb done)
-{
-	struct append *append = malloc(sizeof *append);
-	if (append == NULL) {
-		return end_on_error(RAFT_NOMEM, "out of memory");
-	}
-	int rc = UvAppend(io, request, entries, count, finish_append);
-	if (rc != 0) {
-		free(append);
-		return end_on_error(rc, "the disk returned an error for a write to the log");
-	}
-	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1 };
-	*(last_append == NULL ? &appends : &last_append->next) = append;
-	last_append = append;
-	note_busy(member_raft());
-	return 0;
 }
 
 /* The following run in threads of the pool, and libdqlite ignores their errors. */

@@ -1,0 +1,78 @@
+/* Knows which entries of the log wait for this member's disk; all in the thread of the event loop.
+ *
+ * If entries cannot be written, libdqlite drops them and goes on. But the others may have written them meanwhile: then they are
+ * committed, and it aborts. Or it has already numbered the next file, and the next start refuses that. So the process ends instead.
+ */
+#include "engine.h"
+#include "inside.h"
+
+#include <limits.h>
+#include <stdlib.h>
+
+static _Thread_local struct append {
+	struct append *next;
+	struct raft_io_append *request;
+	raft_io_append_cb done;
+	unsigned long long first; /* entry */
+	int queued_state;         /* of the request, in libdqlite's state machine; it changes when a waiting request's write begins */
+} *appends, *last_append; /* those under way, in the order in which they end */
+
+static _Thread_local bool is_superseded;
+
+unsigned long long first_unwritten(void)
+{
+	return appends == NULL ? ULLONG_MAX : appends->first;
+}
+
+bool is_superseded_answer(const struct raft_message *message)
+{
+	return is_superseded && message->type == RAFT_IO_APPEND_ENTRIES_RESULT && message->append_entries_result.rejected == 0;
+}
+
+/* libdqlite has one write under way at a time. So if that of the next append has begun, it is the one that has just ended. */
+static bool shares_write_with_next(const struct append *append)
+{
+	return append->next != NULL && sm_state(&append->next->request->sm) != append->next->queued_state;
+}
+
+static void finish_append(struct raft_io_append *request, int status)
+{
+	if (!is_member_stopping()) {
+		end_on_error(status, "the disk returned an error for a write to the log");
+	}
+	struct append **place = &appends, *before = NULL;
+	while ((*place)->request != request) { /* a stop cancels later ones first */
+		before = *place;
+		place = &before->next;
+	}
+	struct append *append = *place;
+	raft_io_append_cb done = append->done;
+	*place = append->next;
+	if (append == last_append) {
+		last_append = before;
+	}
+	is_superseded = shares_write_with_next(append);
+	free(append);
+	done(request, status);
+	is_superseded = false;
+	send_parts();
+}
+
+int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const struct raft_entry *entries, unsigned count,
+		    raft_io_append_cb done)
+{
+	struct append *append = malloc(sizeof *append);
+	if (append == NULL) {
+		return end_on_error(RAFT_NOMEM, "out of memory");
+	}
+	int rc = UvAppend(io, request, entries, count, finish_append);
+	if (rc != 0) {
+		free(append);
+		return end_on_error(rc, "the disk returned an error for a write to the log");
+	}
+	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1, sm_state(&request->sm) };
+	*(last_append == NULL ? &appends : &last_append->next) = append;
+	last_append = append;
+	note_busy(member_raft());
+	return 0;
+}
