@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import lru_cache
-from pathlib import Path
 from sqlite3 import dbapi2 as sqlite3  # `sqlite3` itself may be ours
 from typing import Any, NoReturn, TypeVar, cast
 
@@ -260,20 +258,6 @@ class ClusterConnection(SettingsConnection):
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: object) -> None:  # type: ignore[override]
         """Check that the members have the aggregate."""
         super().create_function(name, n_arg, aggregate_class)
-
-    def enable_load_extension(self, enable: bool, /) -> None:
-        """Do nothing: members load extensions when they start."""
-        self.executor.require_open()
-
-    def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
-        """Check that the members have the extension; the file itself is not opened."""
-        name = Path(path).name.partition(".")[0]
-        if name not in json.loads(self.server.description or "{}").get("extensions", ()):
-            raise NotSupportedError(
-                f"the members do not have the extension {name!r}",
-                address=self.server.address,
-                hint=f"start the members with --extension {path}",
-            )
 
     def iterdump(self, **options: Any) -> Iterator[str]:
         """Yield the database as SQL statements, with what the open transaction has changed."""

@@ -192,3 +192,11 @@ def test_regexp_finds_what_python_finds(single, database):
     with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:
         check()
         assert connection.execute("SELECT 'a1' REGEXP '^[[:alpha:]]\\d$'").fetchone() == (1,)
+
+
+def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connection):
+    with pytest.raises(NotSupportedError, match=r"new name.*all databases.*REINDEX"):
+        connection.create_function("lower", 1, str.lower)
+    with pytest.raises(NotSupportedError) as caught:
+        connection.create_function("unicode_lower", 1, str.lower)
+    assert "REINDEX" not in caught.value.hint
