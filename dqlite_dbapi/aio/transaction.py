@@ -6,7 +6,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dqlite_dbapi.core.conditional_ddl import is_read_only
 from dqlite_dbapi.core.retry import Policy, attach_token
 from dqlite_dbapi.core.transaction import (
     BLOCK_BEGIN_BY_MODE,
@@ -149,7 +148,7 @@ class AsyncTransaction:
         self._is_outermost = self._state.state is TransactionState.IDLE
         if self._is_outermost:
             self._state.is_new = True
-            mode = "deferred" if is_read_only(self._executor) else self._mode
+            mode = "deferred" if self._executor.is_read_only else self._mode
             yield from self._executor.perform(BLOCK_BEGIN_BY_MODE[mode], ())
             self._state.blocks.append(self)
         elif self.savepoint_name is None:

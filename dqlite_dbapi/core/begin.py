@@ -11,7 +11,7 @@ import time
 
 from dqlite_dbapi.core.begin_policy import LAZY_MODES
 from dqlite_dbapi.core.commit_outcome import OutcomeTracker
-from dqlite_dbapi.core.conditional_ddl import is_conditional, is_read_only, schema_version
+from dqlite_dbapi.core.conditional_ddl import is_conditional, schema_version
 from dqlite_dbapi.core.statement_call import Send
 from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, BLOCK_BEGIN_BY_MODE, TransactionState
 from dqlite_dbapi.protocol.effects import Check, Flow
@@ -113,7 +113,7 @@ def chosen_begin(leader: OutcomeTracker, begin: Statement) -> Statement:
     if not (is_named or (is_default and _HAS_MODE.search(begin.text) is None)):
         return begin
 
-    if is_read_only(leader):
+    if leader.is_read_only:
         return BEGIN_BY_MODE["deferred"]
     if leader.session.has_concurrent:
         return _with_flags(leader, begin if is_named else BEGIN_BY_MODE["concurrent"])

@@ -18,7 +18,6 @@ from dqlite_dbapi.wire.requests import encode_sql
 
 #: A false match, for example in the body of a trigger, only costs round trips.
 _EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)
-_IS_OFF = re.compile(rb"query_only\W+(0|off|no|false)\b", re.IGNORECASE)
 _SCHEMA_VERSION = encode_sql(int(Request.QUERY_SQL), encode_text("PRAGMA schema_version"), ())
 
 
@@ -33,13 +32,8 @@ def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
         and statement.verb.upper().startswith(("CREATE", "DROP"))
         and _EXISTS.search(statement.encoded) is not None
         and not (leader.has_temp_schema or is_temporary(statement))
-        and not is_read_only(leader)
+        and not leader.is_read_only
     )
-
-
-def is_read_only(leader: LeaderSession) -> bool:
-    """Whether PRAGMA query_only is on, so that the connection cannot take the write lock."""
-    return "query_only" in leader.pragmas and _IS_OFF.search(leader.pragmas["query_only"]) is None
 
 
 def schema_version(session: Session) -> Flow[object]:

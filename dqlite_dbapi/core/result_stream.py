@@ -11,7 +11,7 @@ from contextlib import suppress
 from dqlite_dbapi.core.rollbacks import notice_rollback
 from dqlite_dbapi.core.rows import RowBuffer
 from dqlite_dbapi.core.transaction import Delivery, Transaction
-from dqlite_dbapi.errors import ConnectionLost, DataError, Error, Interrupted
+from dqlite_dbapi.errors import ConnectionLost, DataError, Error, InterfaceError, Interrupted
 from dqlite_dbapi.protocol.effects import Flow, SideFlow
 from dqlite_dbapi.protocol.membership import end_statement
 from dqlite_dbapi.protocol.session import Session
@@ -107,14 +107,12 @@ class ResultStream:
         while result.more:
             yield from self.read_chunk(result, delivery)
 
-    def drain(
-        self, *, rolls_back: bool = False, is_cleanup: bool = False, reason: Error | None = None
-    ) -> Flow[None]:
+    def drain(self, *, rolls_back: bool = False, is_cleanup: bool = False) -> Flow[None]:
         """Free the session for the next statement.
 
         Unsent rows are sent. The rest of a half-read result is read into its buffer, where its
         cursor finds it. If the transaction `rolls_back`, a long result is discarded instead: the
-        cursor gets an error, which is `reason` if there is one.
+        cursor gets an `InterfaceError`.
 
         Raises `Interrupted` if the result's statement is cancelled, unless the next one
         `is_cleanup` or `rolls_back`: to skip that would keep work which the program has given up.
@@ -140,7 +138,14 @@ class ResultStream:
                 raise
 
         if result.more:
-            self.lose(reason)
+            self.lose(
+                InterfaceError(
+                    "the remaining rows of a large result were discarded: the connection was"
+                    " returned to its pool, or has rolled back",
+                    hint="fetch all rows inside the `with` block of the connection or session,"
+                    " and before rollback()",
+                )
+            )
             yield from self.abandon(rolls_back=True)
 
     def abandon(self, *, rolls_back: bool = False, is_read: bool = True) -> Flow[None]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import sqlite3
 import threading
+from contextlib import closing, suppress
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -12,6 +14,7 @@ from hypothesis import strategies as st
 from dqlite_dbapi import (
     DataError,
     IntegrityError,
+    InterfaceError,
     NotSupportedError,
     OperationalError,
     ProgrammingError,
@@ -167,10 +170,11 @@ def test_rollback_never_truncates_a_result_silently(connection, table, count):
     cursor = connection.execute(SERIES.format(count))
     cursor.fetchone()
     connection.rollback()
-    try:
+    if count == 5000:
         assert len(cursor.fetchall()) == count - 1
-    except OperationalError:
-        assert count > 5000
+    else:
+        with pytest.raises(InterfaceError, match=r"discarded.*before rollback"):
+            cursor.fetchall()
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (3,)
 
 
@@ -234,6 +238,76 @@ def test_lastrowid_survives_other_statements(connection, table):
     cursor = connection.execute("INSERT INTO t VALUES (7, 'x')")
     cursor.execute("UPDATE t SET value = 1")
     assert cursor.lastrowid == 7
+
+
+KEYED = """
+    CREATE TABLE k (id INTEGER PRIMARY KEY, v UNIQUE);
+    CREATE VIEW shown AS SELECT v FROM k;
+    CREATE TRIGGER adds INSTEAD OF INSERT ON shown BEGIN INSERT INTO k (v) VALUES (new.v); END;
+"""
+ADD = "INSERT INTO k (v) VALUES"
+#: A call of the cursor, and the attributes that differ from those of `sqlite3`, as the manual says.
+NEXT_CALLS = {
+    "insert": ("execute", [f"{ADD} ('b')"], {}),
+    "insert returning": ("execute", [f"{ADD} ('b') RETURNING v"], {"lastrowid": None}),
+    "replace returning": (
+        "execute", ["REPLACE INTO k (v) VALUES ('a') RETURNING id"], {"lastrowid": None}
+    ),
+    "update returning": ("execute", ["UPDATE k SET v = 'c' RETURNING v"], {}),
+    "delete returning nothing": ("execute", ["DELETE FROM k WHERE 0 RETURNING v"], {}),
+    "upsert that inserts": ("execute", [f"{ADD} ('b') ON CONFLICT DO UPDATE SET v = 'c'"], {}),
+    "upsert that updates": ("execute", [f"{ADD} ('a') ON CONFLICT DO UPDATE SET v = 'c'"], {}),
+    "upsert that does nothing": ("execute", [f"{ADD} ('a') ON CONFLICT DO NOTHING"], {}),
+    "upsert returning": (
+        "execute",
+        [f"{ADD} ('a') ON CONFLICT DO UPDATE SET v = 'c' RETURNING id"],
+        {"lastrowid": None},
+    ),
+    "write after WITH": ("execute", [f"WITH n AS (SELECT 1) {ADD} ('b')"], {"rowcount": 1}),
+    "view": ("execute", ["INSERT INTO shown VALUES ('b')"], {}),
+    "view returning": (
+        "execute",
+        ["INSERT INTO shown VALUES ('b') RETURNING v"],
+        {"lastrowid": None, "rowcount": 1},
+    ),
+    "constraint": ("execute", [f"{ADD} ('b'), ('a')"], {}),
+    "constraint returning": ("execute", [f"{ADD} ('b'), ('a') RETURNING id"], {}),
+    "syntax": ("execute", ["INSERT INTO"], {}),
+    "missing parameter": ("execute", [f"{ADD} (?)"], {}),
+    "two statements": ("execute", ["SELECT 1; SELECT 2"], {}),
+    "batch": ("executemany", [f"{ADD} (?)", [("b",), ("c",)]], {}),
+    "empty batch": ("executemany", [f"{ADD} (?)", []], {}),
+    "failing batch": ("executemany", [f"{ADD} (?)", [("b",), ("a",)]], {}),
+    "batch of queries": ("executemany", ["SELECT ?", [(1,)]], {"names": None}),  # as in 3.11
+    "script": ("executescript", [f"{ADD} ('b'); SELECT 1"], {"rowcount": -1, "names": None}),
+    "failing script": ("executescript", [f"{ADD} ('a')"], {"rowcount": -1, "names": None}),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("call", NEXT_CALLS)
+def test_reused_cursor_has_the_attributes_of_sqlite3_or_a_listed_difference(connection, call):
+    method, arguments, differences = NEXT_CALLS[call]
+
+    def attributes(db):
+        db.executescript(KEYED)
+        cursor = db.cursor()
+        cursor.execute(f"{ADD} ('a')")
+        cursor.execute("UPDATE k SET v = v RETURNING 1 AS earlier").fetchall()
+        with suppress(sqlite3.Error, sqlite3.Warning):
+            getattr(cursor, method)(*arguments)
+            if method == "execute" and cursor.description:
+                cursor.fetchall()
+        names = cursor.description and [column[0] for column in cursor.description]
+        return {"lastrowid": cursor.lastrowid, "rowcount": cursor.rowcount, "names": names}
+
+    with closing(sqlite3.connect(":memory:")) as file:
+        assert attributes(connection) == attributes(file) | differences
+
+
+def test_returned_column_named_rowid_is_not_taken_for_the_key(connection):
+    connection.execute("CREATE TABLE k (rowid INTEGER)")
+    cursor = connection.execute("INSERT INTO k VALUES (9) RETURNING rowid")
+    assert (cursor.fetchall(), cursor.lastrowid) == ([(9,)], None)
 
 
 def test_executemany_applies_all_rows_and_sums_rowcount(connection, table):
