@@ -29,7 +29,7 @@ from ..compile_definitions import reflected_type
 from ..log import log
 from ..strict_mode import follows_sqlite, is_strict, refuse
 from . import sql
-from .rules import ColumnType, Kind, by_affinity, lossless_copy, lossy_cast, rule
+from .rules import ColumnType, Kind, by_affinity, decoded, lossless_copy, lossy_cast, rule
 from .unreadable_values import warn_of_default, warn_of_values
 
 _HINT = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
@@ -40,6 +40,7 @@ _TYPE = (
 )
 #: A `postgresql_using` that only casts the column `?`, with a space between its tokens.
 _CAST = re.compile(rf"(?:cast |\( )*(?:\S+ \. )?\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
+_JSONB_CALL = re.compile(r"^([(\s]*json)b(?=\w*\s*\()", re.IGNORECASE)
 #: The kinds of which PostgreSQL's `to_json()` makes the same document as our conversion.
 _LIKE_JSON = (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)
 
@@ -82,13 +83,18 @@ class Conversions:
             self._types[column] = kind, after
         if after.kind is not before.kind:
             _convert_default(column, after.impl)
+        # PostgreSQL's JSONB is declared like SQLite's, but cannot read the binary form.
+        leaves_jsonb = before.may_have_jsonb and not (after.writes_jsonb or kind is None)
+        if leaves_jsonb:
+            _convert_jsonb_default(column)
+        is_same = normalized(declared) == normalized(before.declared) and not leaves_jsonb
 
         pg_using = options.get("postgresql_using")
         to_utc = getattr(dialect, "timezone", None) == "utc"
         if using is not None:
             result_rule = rule(None, after, to_utc=to_utc)
             step = _Step(None, after, result_rule or "v", using=_expression(dialect, using))
-        elif normalized(declared) == normalized(before.declared) and after.kind is not Kind.UUID:
+        elif is_same and after.kind is not Kind.UUID:
             step = _Step(before, after, "v")
         else:
             step = _Step(before, after, rule(before, after, to_utc=to_utc) or "v")
@@ -164,6 +170,10 @@ class Conversions:
 
     def _implied(self, source: Column, column: Column) -> list[_Step]:
         """The step for a type that only an argument of the batch, such as `copy_from`, changes."""
+        before, after = self._declared(source.type), self._declared(column.type)
+        if before.may_have_jsonb and not after.may_have_jsonb:
+            return [_Step(before, after, rule(before, after) or "v")]
+
         expression = by_affinity(source.type, column.type)
         after = ColumnType(column.type, sa.types.NullType(), Kind.OTHER)
         return [] if expression is None else [_Step(None, after, expression)]
@@ -180,12 +190,8 @@ class _StepCheck:
         self._table = catalog.qualified(table)
         self._label = f"{table}.{column}"
         self._step = step
-        self._value = value
+        self._value = decoded(value, step.before, step.after)
         self._kinds = step.before.kind if step.before else None, step.after.kind
-        if self._kinds[0] is Kind.JSON and self._kinds[1] not in (
-            Kind.JSON, Kind.TEXT, Kind.BINARY, Kind.OTHER,
-        ):  # fmt: skip
-            self._value = sql.let(sql.JSON_SCALAR, v=value)
 
     def converted(self) -> str:
         """Return the SQL of the new value, or raise `CommandError`."""
@@ -234,6 +240,8 @@ class _StepCheck:
         if connection is None or self._step.after.kind not in (Kind.TEXT, Kind.JSON):
             return None
         if self._kinds[0] in (Kind.UUID, self._step.after.kind):
+            return None
+        if self._step.rule == sql.JSONB:
             return None
 
         query = self._select("typeof(v) = 'blob' AND CAST(v AS TEXT) GLOB '*[^ -~]*'", "v")
@@ -346,3 +354,11 @@ def _convert_default(column: Column, kind: TypeEngine[Any]) -> None:
         before = clause.text_from(1)
         if (after := translate_default(before, kind)) != before:
             column.put("DEFAULT", [Clause(f"DEFAULT {after}")])
+
+
+def _convert_jsonb_default(column: Column) -> None:
+    """Let a default such as `jsonb('{}')` or `jsonb_array()` give text."""
+    for clause in column.find("DEFAULT"):
+        default, count = _JSONB_CALL.subn(r"\1", clause.text_from(1))
+        if count:
+            column.put("DEFAULT", [Clause(f"DEFAULT {default}")])

@@ -7,6 +7,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 import sqlalchemy as sa
+from sqlalchemy.dialects import sqlite
 from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine
 
@@ -75,6 +76,16 @@ class ColumnType(NamedTuple):
         return cls(declared, impl, kind)
 
     @property
+    def writes_jsonb(self) -> bool:
+        """Whether it stores documents in SQLite's binary form, which SQLAlchemy 2.1 has added."""
+        return isinstance(self.impl, getattr(sqlite, "JSONB", ()))
+
+    @property
+    def may_have_jsonb(self) -> bool:
+        """Whether a column of this type may have documents in that form."""
+        return self.writes_jsonb or self.declared.upper() == "JSONB"
+
+    @property
     def scale(self) -> int | None:
         """The number of decimal places that it is declared with, if it is a decimal."""
         places = self.declared.partition(",")[2].strip(" )")
@@ -91,6 +102,13 @@ def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) 
     scale = before.scale if before else None
     if after.scale is not None and (scale is None or scale > after.scale) and old is not Kind.UUID:
         return sql.decimal(after.scale)
+
+    if after.writes_jsonb:
+        if old is None:
+            return sql.JSONB
+        return sql.let(sql.JSONB_OF_JSON, v=_BY_PAIR.get((old, new), sql.TEXT))
+    if before and before.may_have_jsonb and new is Kind.JSON:
+        return sql.AFFINITY[affinity(after.declared)]  # for the text that `decoded` gives
 
     # A column that is declared UUID may have made numbers of some values already. One that is
     # declared otherwise than the new type may have hyphens or bytes, whatever `existing_type` says.
@@ -111,6 +129,18 @@ def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) 
     if new in (Kind.TEXT, Kind.JSON, Kind.UUID) and affinity(after.declared) != "TEXT":
         return sql.let(sql.AFFINITY[affinity(after.declared)], v=expression)
     return expression
+
+
+def decoded(value: str, before: ColumnType | None, after: ColumnType) -> str:
+    """Return SQL for the input of `rule`: the text of JSONB, or the scalar in a document."""
+    if before is None or after.kind is Kind.OTHER:
+        return value
+    if before.may_have_jsonb:
+        value = sql.let(sql.JSON_OF_JSONB, v=value)
+    is_document = before.kind is Kind.JSON or before.may_have_jsonb
+    if is_document and after.kind not in (Kind.JSON, Kind.TEXT, Kind.BINARY):
+        value = sql.let(sql.JSON_SCALAR, v=value)
+    return value
 
 
 def lossless_copy(before: ColumnType | None, after: ColumnType) -> str | None:

@@ -113,6 +113,13 @@ LOSSLESS_CAST = {
 _IS_JSON = "json_valid(v) OR json_valid(replace(replace(v, 'NaN', '[]'), 'Infinity', '0'))"
 JSON = let(f"CASE WHEN {_IS_JSON} THEN v END", v=TEXT)
 JSON_OF_BOOLEAN = f"CASE {BOOLEAN} WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
+#: JSONB has no NaN, and would store null for it.
+JSONB_OF_JSON = "CASE WHEN json_valid(v) THEN jsonb(v) END"
+_IS_JSONB = "typeof(v) = 'blob' AND json_valid(v, 8)"
+#: For the result of an expression, which may be JSONB already.
+JSONB = f"CASE WHEN {_IS_JSONB} THEN v ELSE {let(JSONB_OF_JSON, v=TEXT)} END"
+#: A column that is declared JSONB may also have text: PostgreSQL's type of that name stores it.
+JSON_OF_JSONB = f"CASE WHEN {_IS_JSONB} THEN json(v) ELSE v END"
 #: What a string or a null of JSON stands for. Here, NULL is no failure.
 JSON_SCALAR = (
     "CASE WHEN typeof(v) != 'text' OR NOT json_valid(v) OR instr(v, '\\u0000') THEN v"

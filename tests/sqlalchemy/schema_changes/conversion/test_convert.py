@@ -12,6 +12,7 @@ from decimal import Decimal
 import pytest
 import sqlalchemy as sa
 from alembic.util import CommandError
+from sqlalchemy.dialects import postgresql, sqlite
 
 ID = uuid.UUID("9b2f6c1e-7a44-4d0b-8f31-5c2e9d7a1b60")
 NUMERAL_ID = uuid.UUID("12345678-9012-3456-7890-12345678e901")
@@ -565,3 +566,65 @@ def test_times_with_an_offset_are_converted_to_utc_or_refused(site, make_engine,
         ("2024-03-01 16:30:00.000000",),
         ("2024-03-02 00:00:00.000000",),
     ]
+
+
+NEEDS_JSONB = pytest.mark.skipif(not hasattr(sqlite, "JSONB"), reason="new in SQLAlchemy 2.1")
+DOCUMENTS = [{"a": [1, None, "Äpfel"]}, "text", 456, 0.1 + 0.2, True, []]
+
+
+@NEEDS_JSONB
+@pytest.mark.parametrize("other", [sa.JSON, postgresql.JSONB, sa.Text, sa.LargeBinary])
+def test_documents_survive_a_change_from_jsonb_and_back(site, other):
+    fill(site, sqlite.JSONB, *DOCUMENTS)
+    alter(site, other)
+    assert read(site, sa.JSON) == DOCUMENTS
+    alter(site, sqlite.JSONB)
+    assert read(site, sqlite.JSONB) == DOCUMENTS
+    if other is not postgresql.JSONB:  # the declaration stays, and SQLite's type reads text too
+        assert site.rows("SELECT DISTINCT json_valid(c, 8) FROM t") == [(1,)]
+
+
+@NEEDS_JSONB
+@pytest.mark.parametrize(
+    ("kind", "value", "document"),
+    [(sa.Integer, 456, 456), (sa.Boolean, True, True), (sa.Date, DAY, "2024-02-29")],
+)
+def test_scalar_in_jsonb_is_converted(site, kind, value, document):
+    fill(site, sqlite.JSONB, document)
+    alter(site, kind)
+    assert read(site, kind) == [value]
+    if kind is not sa.Date:
+        alter(site, sqlite.JSONB)
+        assert read(site, sqlite.JSONB) == [document]
+
+
+@NEEDS_JSONB
+@pytest.mark.parametrize("value", ["hello", "[NaN]"])
+def test_text_that_jsonb_cannot_hold_is_refused(site, value):
+    fill(site, sa.Text, value)
+    with pytest.raises(CommandError, match=r"cannot convert t\.c to JSONB"):
+        alter(site, sqlite.JSONB)
+
+
+@NEEDS_JSONB
+@pytest.mark.parametrize("using", ["jsonb(c)", "c"])
+def test_expression_for_jsonb_may_give_either_form(site, using):
+    fill(site, sa.Text, "456", '{"a": "' + "x" * 300 + '"}')
+    alter(site, sqlite.JSONB, dqlite_using=using)
+    assert read(site, sqlite.JSONB) == [456, {"a": "x" * 300}]
+
+
+def test_column_declared_jsonb_may_have_both_forms_and_a_binary_default(site):
+    site.script("""
+        CREATE TABLE t (c JSONB DEFAULT (jsonb('[3]')));
+        INSERT INTO t VALUES (jsonb('[1]')), ('[2]');
+    """)
+    alter(site, sa.JSON)
+    site.script("INSERT INTO t DEFAULT VALUES")
+    assert read(site, sa.JSON) == [[1], [2], [3]]
+
+
+def test_jsonb_is_converted_if_only_an_argument_of_the_batch_changes_its_type(site):
+    site.script("CREATE TABLE t (c JSONB); INSERT INTO t VALUES (jsonb('[1]'))")
+    site.batch(recreate="always", reflect_args=[sa.Column("c", sa.JSON)])
+    assert read(site, sa.JSON) == [[1]]
