@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Numeric, Sequence, String, Table
 from sqlalchemy.engine import Dialect
+from sqlalchemy.schema import ExecutableDDLElement
 
 from .. import internals
 from ..warn import warn_once
@@ -34,7 +35,7 @@ _DEFAULT_HINT = "SQLite has no such option. Remove it, unless another database n
 
 
 def warn_of_options(dialect: Dialect, item: DialectKWArgs, *, in_revision: bool = False) -> None:
-    """Warn of other dialects' keywords on a table, column, index or constraint.
+    """Warn of other dialects' keywords on a table, view, column, index or constraint.
 
     A keyword that changes the rules gets a warning for each object, any other one for each engine.
     MySQL's storage gets one only `in_revision`. Code for SQLite gets only the first kind.
@@ -100,5 +101,10 @@ def _is_set(value: object) -> bool:
 def _label(item: Table | Index | ColumnCollectionConstraint | Any) -> str:
     if isinstance(item, Table):
         return f"table {item.name}"
-    name = item.name if isinstance(item.name, str) else None
-    return f"{type(item).__name__} {name or '(' + ', '.join(item.columns.keys()) + ')'}"
+    name = getattr(item, "name", None)
+    if isinstance(item, ExecutableDDLElement):  # CreateView and CreateTableAs of SQLAlchemy 2.1
+        name = item.table.name  # type: ignore[attr-defined]
+    if isinstance(name, str) and name:
+        return f"{type(item).__name__} {name}"
+    columns = getattr(item, "columns", {}).keys()
+    return f"{type(item).__name__} ({', '.join(columns)})"

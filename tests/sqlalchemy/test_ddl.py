@@ -140,3 +140,14 @@ def test_dqlite_autoincrement_never_reuses_deleted_keys(db):
             connection.execute(table.insert())
             connection.execute(table.delete())
         assert connection.execute(table.insert()).inserted_primary_key == (3,)
+
+
+@pytest.mark.skipif(not hasattr(sa, "CreateView"), reason="new in SQLAlchemy 2.1")
+def test_view_with_an_option_for_postgresql_is_created_with_a_warning(db, own_log):
+    view = sa.CreateView(
+        sa.select(sa.literal(1)), "shown", postgresql_with={"security_invoker": True}
+    )
+    with db.begin() as connection:
+        connection.execute(view)
+    assert sa.inspect(db).get_view_names() == ["shown"]
+    assert "postgresql_with of CreateView shown has no effect" in own_log.text
