@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, ContextDecorator, suppress
+from functools import partial
+from inspect import ismethod
 from typing import TYPE_CHECKING, Any, cast
 
 from . import internals  # noqa: F401 - first, to refuse an unsupported SQLAlchemy by name
@@ -22,7 +24,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 
 from .base import DqliteDialectBase, ExecutionContext
-from .internals import await_, execute_mutex
+from .internals import await_, execute_mutex, in_greenlet
 from .sqlite_compat import SqliteCompat
 
 if TYPE_CHECKING:
@@ -40,24 +42,46 @@ class AdaptedCursor(AsyncAdapt_dbapi_cursor):
 
     _cursor: dqlite_dbapi.aio.AsyncCursor[Any]  # type: ignore[assignment]
 
+    def __init__(
+        self,
+        adapt_connection: AsyncAdapt_dbapi_connection,
+        used: dqlite_dbapi.aio.AsyncCursor[Any] | None = None,
+    ) -> None:
+        """`used`: a cursor of the driver that has no rows, to adapt instead of a new one."""
+        super().__init__(adapt_connection)
+        if used is not None:
+            self._cursor = used
+
     @property
     def connection(self) -> Any:
-        """The driver's connection (PEP 249)."""
-        return self._connection
+        """The adapted connection that made this cursor (PEP 249)."""
+        return self._adapt_connection
 
     def execute(self, operation: str, parameters: Parameters | None = (), **options: Any) -> Any:
-        """Run a statement; the options are those of the driver's `execute`."""
-        return await_(self._run(operation, parameters, options))
+        """Run a statement and return this cursor; the options are the driver's."""
+        return await_(self._run(self._cursor.execute, operation, parameters or (), **options))
+
+    def executemany(self, operation: str, seq_of_parameters: Iterable[Parameters]) -> Any:
+        """Run a statement once for each item, and return this cursor."""
+        return await_(self._run(self._cursor.executemany, operation, seq_of_parameters))
+
+    def executescript(self, script: str, /) -> Any:
+        """Run a script as the driver's `executescript` does, and return this cursor."""
+        return await_(self._run(self._cursor.executescript, script))
+
+    def setinputsizes(self, *inputsizes: Any) -> None:
+        """Do nothing (PEP 249 allows that)."""
 
     async def _run(
-        self, operation: str, parameters: Parameters | None, options: Mapping[str, Any]
-    ) -> Any:
+        self, method: Callable[..., Awaitable[object]], *arguments: Any, **options: Any
+    ) -> AdaptedCursor:
         cursor = self._cursor
         async with execute_mutex(self):
-            result = await cursor.execute(operation, parameters or (), **options)
+            self._rows = deque()
+            await method(*arguments, **options)
             if not self.server_side and cursor.description:
                 self._rows = deque(await cursor.fetchall())
-        return result
+        return self
 
 
 class AdaptedStream(AdaptedCursor, AsyncAdapt_dbapi_ss_cursor):
@@ -74,8 +98,7 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
     def execute(self, operation: str, parameters: Parameters | None = (), **options: Any) -> Any:
         """Run a statement on a new cursor and return the cursor."""
         cursor: Any = self.cursor()
-        cursor.execute(operation, parameters, **options)
-        return cursor
+        return cursor.execute(operation, parameters, **options)
 
     @property
     def autocommit(self) -> bool:
@@ -118,7 +141,46 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        return getattr(self._connection, name)
+        value = getattr(self._connection, name)
+        return partial(self._call, value) if ismethod(value) else value
+
+    def _call(self, method: Callable[..., object], /, *arguments: Any, **options: Any) -> Any:
+        """Call a method of the driver, and give blocking code what the blocking driver would.
+
+        SQLAlchemy runs blocking code in a greenlet. Any other caller has to await the result.
+        """
+        result = method(*arguments, **options)
+        if not in_greenlet():
+            return result
+
+        if isinstance(result, Awaitable):
+            result = await_(result)
+        if result is self._connection:
+            return self
+        if isinstance(result, dqlite_dbapi.aio.AsyncCursor):  # of a script or executemany
+            return AdaptedCursor(self, result)
+        if isinstance(result, AbstractAsyncContextManager):
+            return _AdaptedBlock(result)
+        return _iterate(result) if isinstance(result, AsyncIterator) else result
+
+
+class _AdaptedBlock(ContextDecorator):
+    """Lets blocking code use the driver's `transaction()` and `lock()` in a `with` statement."""
+
+    def __init__(self, block: AbstractAsyncContextManager[Any]) -> None:
+        self._block = block
+
+    def __enter__(self) -> Any:
+        return await_(self._block.__aenter__())
+
+    def __exit__(self, *error: Any) -> bool | None:
+        return await_(self._block.__aexit__(*error))
+
+
+def _iterate(items: AsyncIterator[object]) -> Iterator[object]:
+    with suppress(StopAsyncIteration):
+        while True:
+            yield await_(anext(items))
 
 
 class AdaptedModule(AsyncAdapt_dbapi_module):

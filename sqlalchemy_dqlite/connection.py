@@ -10,10 +10,11 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Protocol
 
-from sqlalchemy import engine
+from sqlalchemy import PoolProxiedConnection, engine
 
 from dqlite_dbapi import Error
 
+from .execution_options import TRANSACTION_OPTIONS
 from .pool_return import needs_rollback
 
 
@@ -102,6 +103,14 @@ class Connection(engine.Connection):
             ended.rollback()
         else:
             super().rollback()
+
+    def _revalidate_connection(self) -> PoolProxiedConnection:
+        """Reconnect after a disconnect. SQLAlchemy would not set the execution options again."""
+        connection = super()._revalidate_connection()
+        options = self.get_execution_options()
+        ours = {name: options[name] for name in TRANSACTION_OPTIONS if name in options}
+        self.dialect.set_connection_execution_options(self, ours)
+        return connection
 
     def _autobegin(self) -> None:
         super()._autobegin()

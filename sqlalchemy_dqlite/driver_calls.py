@@ -46,13 +46,11 @@ def is_async_bind(bind: object, feature: str, hint: str, *, engines: bool) -> Ty
     return is_async
 
 
-def call_driver(
-    connection: Connection, method: Callable[P, T], *arguments: P.args, **options: P.kwargs
-) -> T:
-    """Call a method of the driver's connection, blocking or asyncio."""
+def call_driver(method: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+    """Call a method of the DB-API connection, and wrap its errors."""
     try:
         result = method(*arguments, **options)
-        if connection.dialect.is_async:
+        if isinstance(result, Awaitable):  # outside of a greenlet, so this raises an error
             return internals.await_(cast("Awaitable[T]", result))
     except DriverError as error:
         raise wrap_error(error) from error

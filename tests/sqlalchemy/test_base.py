@@ -6,6 +6,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError
 
+import dqlite_dbapi
 from sqlalchemy_dqlite import insert
 
 pytestmark = [pytest.mark.versions, pytest.mark.windows]
@@ -265,3 +266,19 @@ def test_first_connect_and_ping_of_linearizable_reads_take_no_lock(items, make_e
         for _ in range(2):
             with db.connect() as connection:
                 assert not connection.connection.dbapi_connection.in_transaction
+
+
+@pytest.mark.skipif(not hasattr(sa.util, "VersionInfo"), reason="new in SQLAlchemy 2.1")
+def test_dialect_tells_the_version_of_the_driver(db):
+    expected = tuple(map(int, dqlite_dbapi.__version__.split(".")[:2]))
+    assert tuple(db.dialect.dbapi_version)[:2] == expected
+
+
+def test_large_result_that_is_read_after_its_block_says_why_it_fails(db):
+    endless = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT zeroblob(200) FROM n"
+    with db.connect() as connection:
+        result = connection.execution_options(stream_results=True).exec_driver_sql(endless)
+    with pytest.raises(sa.exc.InterfaceError, match="inside the `with` block") as caught:
+        result.all()
+    assert not caught.value.orig.is_retryable
+    assert not caught.value.orig.is_disconnect

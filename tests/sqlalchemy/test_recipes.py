@@ -6,8 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import sqlalchemy as sa
+import sqlite_vec
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
+from dqlite_node import LocalCluster
 from sqlalchemy_dqlite import run_transaction
 from tests.support.recipes import begin_by_oneself, enforce_foreign_keys
 
@@ -77,3 +79,22 @@ def test_run_transaction_stores_its_token_with_a_custom_begin_listener(make_engi
     with engine.connect() as connection:
         tokens = connection.scalar(sa.text("SELECT count(*) FROM dqlite_transactions"))
         assert (tokens, connection.scalar(sa.select(table.c.a))) == (1, 1)
+
+
+def test_listener_for_sqlite_vec_works_if_the_members_have_it(create, url_for, scheme, single):
+    def load(raw, _record):
+        raw.enable_load_extension(True)
+        if "aio" in scheme:
+            raw.run_async(lambda driver: driver.load_extension(sqlite_vec.loadable_path()))
+        sqlite_vec.load(raw)
+
+    def distance(members):
+        engine = create(url_for(members.addresses, scheme), poolclass=sa.NullPool)
+        sa.event.listen(engine, "connect", load)
+        with engine.connect() as connection:
+            return connection.exec_driver_sql("SELECT vec_distance_l2('[0,0]', '[3,4]')").scalar()
+
+    with pytest.raises(sa.exc.NotSupportedError, match="--extension"):
+        distance(single)
+    with LocalCluster(1, extensions=[sqlite_vec.loadable_path()]) as members:
+        assert distance(members) == 5

@@ -374,3 +374,20 @@ def test_connection_loss_inside_a_savepoint_is_retried(run, shop, calls, proxy):
 
     run(session_class(bind=shop), work)
     assert (count(shop, Order), len(calls)) == (1, 2)
+
+
+@pytest.mark.skipif(not hasattr(Session, "execution_options"), reason="new in SQLAlchemy 2.1")
+@pytest.mark.parametrize("options", [{"dqlite_begin": "concurrent"}, {"dqlite_read_only": True}])
+def test_options_of_the_session_leave_the_write_lock_to_others(shop, run, options):
+    def work(session):
+        session.get(Order, 1)
+        with shop.begin() as other:
+            other.execute(sa.insert(Entry))
+
+    run(session_class(bind=shop, execution_options=options), work, retries=0)
+
+
+def test_connection_of_a_session_keeps_its_own_options(shop, run):
+    with shop.connect() as connection:
+        run(session_class(bind=connection), lambda session: session.add(Order()))
+        assert not connection.get_execution_options()
