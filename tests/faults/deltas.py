@@ -1,10 +1,23 @@
-"""Counts the deltas of a trial, to show that its faults have met that code."""
+"""Counts the deltas and pipelined entries of a trial, to show that its faults met that code."""
 
 from __future__ import annotations
 
-from dqlite_dbapi import Health, Replication
+import json
+from functools import partial
+
+from dqlite_dbapi import Client, Health, Replication
+from dqlite_dbapi.protocol.membership import read_value
 
 _AT_START = Replication(0, 0, 0, 0)
+
+
+def max_pipelined_entries(client: Client) -> int:
+    """Return the most unconfirmed entries that one database has had in the leader's log at once.
+
+    The leader counts since its start. Members up to 0.6.0 do not count, and give 0.
+    """
+    counters = client._run(client._at(None, partial(read_value, sql="SELECT dqlite_replication()")))
+    return int(json.loads(counters).get("max_pipelined_entries", 0))
 
 
 class DeltaCount:

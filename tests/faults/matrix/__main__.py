@@ -120,6 +120,9 @@ def main() -> int:
         end += f"; {hits} faults began in the middle of a large COMMIT"
     end += f"; at least {sum(result.deltas.rebuilt for result in results):,} deltas"
     end += f" and {sum(result.deltas.failed for result in results):,} failed rebuilds"
+    if chained := sum(result.count("chained") for result in results):
+        end += f"; {chained:,} chained commits"
+        end += f", max_pipelined_entries {max(result.count('pipelined') for result in results)}"
     write_page(folder / "index.html", f"{header}\n{end}", results)
     print(f"\n{table(results)}\n\n{totals(results)}\n")
     print(f"{end}; seed {given.seed}; report: {folder / 'index.html'}")

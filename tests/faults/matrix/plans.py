@@ -37,6 +37,8 @@ IN_THE_SLICE = [
     Choice(USUAL, "no retries", "broken connections"),
     Choice(USUAL, "no retries", "receipts overflow"),
     Choice(USUAL, "waiters", "kill leader", 2),
+    Choice(USUAL, "bulk", "disk full"),
+    Choice("five", "bulk", "kill leader", 2),
     Choice("standby", "large", "kill on slow disk", 6),
     Choice("five", "set", "kill in commit", 5),
     Choice("founding", "set", "kill in commit", 8),
@@ -90,7 +92,8 @@ def pairs() -> list[Choice]:
 def chosen_slice() -> list[Choice]:
     """Nearly each fault once, each workload several times, and some kills in each shape."""
     # These have pairs of their own.
-    kinds = [name for name in WORKLOADS if name not in ("serial", "no retries", "waiters")]
+    apart = ("serial", "no retries", "waiters", "bulk")
+    kinds = [name for name in WORKLOADS if name not in apart]
     elsewhere = {each.fault for each in IN_THE_SLICE} | {each.name for each in FOR_NO_RETRIES}
     in_turn = [
         Choice(USUAL, kinds[number % len(kinds)], fault)

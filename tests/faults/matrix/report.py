@@ -71,6 +71,9 @@ def line(result: Result) -> str:
     figures += f", {result.deltas}"
     if replayed := result.count("replayed"):
         figures += f", replayed statements for each commit {replayed / (result.count(OK) or 1):.1f}"
+    if chained := result.count("chained"):
+        figures += f", chained commits {chained}, restores {result.count('restores')}"
+        figures += f", max_pipelined_entries {result.count('pipelined')}"
     return "\n  ".join([f"{end}: {pair}: {figures}", *details(result)])
 
 

@@ -82,8 +82,8 @@ class Founding(Shape):
 
     @classmethod
     def takes(cls, workload: str, fault: str) -> bool:
-        """`parts` wants an archive of the run, and this run is too short for one."""
-        return workload != "parts" and super().takes(workload, fault)
+        """`parts` and `bulk` want an archive of the run, and this run is too short for one."""
+        return workload not in ("parts", "bulk") and super().takes(workload, fault)
 
     @contextmanager
     def writing(self, workload: Workload) -> Iterator[None]:

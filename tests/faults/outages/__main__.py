@@ -15,10 +15,10 @@ from pathlib import Path
 from tests.faults.outages.judge import VERDICTS
 from tests.faults.outages.outage import FILE_SYSTEMS
 from tests.faults.outages.situations import SHAPES, SITUATIONS
-from tests.faults.outages.trial import DELTAS, KILL, SECOND, TORN, TRIED, Plan, carry_out
+from tests.faults.outages.trial import DELTAS, KILL, PIPELINED, SECOND, TORN, TRIED, Plan, carry_out
 
 OUTAGES = (KILL, *FILE_SYSTEMS)
-COLUMNS = (TRIED, SECOND, TORN, DELTAS, *VERDICTS)
+COLUMNS = (TRIED, SECOND, TORN, DELTAS, PIPELINED, *VERDICTS)
 _REMOVALS = r"^(unlink|rename|rmdir) #/member/(?!\.|snapshot|open|history/)"
 _LOG = r"^write #/member/open"
 #: The quick part kills in these situations, once after each sort of operation that matches.
@@ -93,7 +93,9 @@ def main() -> int:
     print(f"seed {given.seed}\n{_line('situation', '', list(COLUMNS))}", flush=True)
     with ThreadPoolExecutor(given.lanes) as lanes:
         for plan, counts in zip(plans, lanes.map(_in_a_process, plans), strict=True):
+            highest = max(total[PIPELINED], counts[PIPELINED])
             total += counts
+            total[PIPELINED] = highest
             print(
                 _line(plan.situation, plan.outage, [counts[each] for each in COLUMNS]), flush=True
             )

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.snapshot import snapshot
+from tests.faults import chains
 from tests.faults.messages import OLDER_COPY
 from tests.faults.outages.stage import DATABASES, TABLES, Stage, content, padding
 from tests.support.crashes import crashes
@@ -75,7 +76,10 @@ def check_copies(stage: Stage) -> None:
 
 
 class Rows(NamedTuple):
-    """The numbers of the rows in the tables of a database, and the names of all its tables."""
+    """The numbers of the rows in the tables of a database, and the names of all its tables.
+
+    `rows` ends with the marks of the database's chain of commits, if it has one.
+    """
 
     rows: list[int]
     padding: list[int]
@@ -97,7 +101,16 @@ def read_rows(connection: Any, verdict: str, where: str) -> Rows:
     if aborted:
         raise Wrong(verdict, f"{where} has a transaction that was taken back")
     tables = connection.execute("SELECT name FROM sqlite_master ORDER BY name").fetchall()
-    return Rows(list(rows), list(padded), [name for (name,) in tables])
+    marks = read_chain(connection, verdict, where) if ("chain",) in tables else []
+    return Rows([*rows, *marks], list(padded), [name for (name,) in tables])
+
+
+def read_chain(connection: Any, verdict: str, where: str) -> list[int]:
+    """Return the marks of a chain of commits; Wrong unless each is whole, and none is left out."""
+    state = chains.read_state(lambda sql: connection.execute(sql).fetchall())
+    if flaw := next(chains.flaws(state), None):
+        raise Wrong(verdict, f"{where} {flaw}")
+    return state.marks
 
 
 def require(wanted: Iterable[int], found: set[int], where: str) -> None:

@@ -15,17 +15,19 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from dqlite_dbapi import Error, Role
+from dqlite_dbapi import Error, Role, run_transaction
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file, restore_member
+from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
-from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_rows, require
+from tests.faults import chains
+from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_chain, read_rows, require
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
 from tests.faults.small import SMALL
@@ -207,6 +209,62 @@ class FollowingParts(InParts):
             with stage.client() as client:
                 last = client.inspect().entries
             _write_until(stage, lambda: Base(stage.directory(0)).checkpoint.index >= last)
+
+
+class BulkCommits(Situation):
+    """Clients send bulk commits to one database at once, with commits of other kinds between them.
+
+    So the log has several unconfirmed entries, each of which is built on the one before it.
+    """
+
+    spread = 4
+    _CLIENTS, _COMMITS = 8, 12
+    _LARGEST = 3_000_000  # bytes; even a tenth of that goes in parts
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return {"launcher": ("env", "DQLITE_PART_PAGES=16")}
+
+    def play(self, stage: Stage) -> None:
+        self.found(stage)
+        with closing(stage.connect(DATABASES[0])) as connection:
+            run_transaction(connection, lambda db: list(map(db.execute, chains.SCHEMA)))
+        stage.settle()
+        with stage.watch(*range(self.members)), ThreadPoolExecutor(self._CLIENTS) as clients:
+            work = partial(stage.extend_chain, largest=self._LARGEST)
+            list(clients.map(work, map(self._kinds, range(self._CLIENTS))))
+
+    def _kinds(self, client: int) -> list[str]:
+        """Each client makes one commit of another kind, and each at another time."""
+        kinds = [chains.BULK] * self._COMMITS
+        kinds[2 + client] = (chains.SMALL, chains.MIGRATION, chains.SMALL, chains.LARGE)[client % 4]
+        return kinds
+
+    def check(self, stage: Stage) -> None:
+        """Clients were told the truth, and each member's history restores the same chain."""
+        with closing(stage.connect(DATABASES[0])) as connection:
+            marks = read_chain(connection, MISSING, "the leader")
+        for word, mark, *place in (fact for fact in stage.facts if isinstance(fact, tuple)):
+            found = [marks.index(mark) + 1] if mark in marks else []
+            if found != place:
+                raise Wrong(MISSING, f"commit {mark} was told {word} {place}, and is at {found}")
+        for number in stage.members:
+            if self._restored(str(stage.directory(number))) != marks:
+                raise Wrong(MISSING, f"the history of member {number} restores another chain")
+
+    def _restored(self, place: str) -> list[int]:
+        with TemporaryDirectory() as folder:
+            path = Path(folder, "restored")
+            try:
+                restore_file(
+                    place, DATABASES[0], path, survey(place).spans[-1][1] / 1e6, check=True
+                )
+            except Error as error:
+                raise Wrong(MISSING, str(error)) from error
+            with closing(sqlite3.connect(path)) as connection:
+                return read_chain(connection, MISSING, f"the history in {place}")
 
 
 class Restarting(Situation):
@@ -586,6 +644,8 @@ SITUATIONS: dict[str, Situation] = {
     "parts": InParts(3),
     "parts-alone": InParts(1),
     "parts-to-base": FollowingParts(1),
+    "bulk": BulkCommits(3),
+    "bulk-alone": BulkCommits(1),
     "restart": Restarting(),
     "snapshot": Adopting(),
     "new-term": Electing(3),
@@ -602,6 +662,7 @@ SITUATIONS: dict[str, Situation] = {
     "five": Writing(5),
     "five-ahead": AheadOfLeader(5),
     "five-new-term": Electing(5),
+    "five-bulk": BulkCommits(5),
     "grow": Growing(),
     "shrink": Shrinking(),
 }

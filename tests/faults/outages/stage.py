@@ -14,8 +14,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from dqlite_dbapi import Client, Connection, Error, connect
+from dqlite_dbapi import Client, Connection, Error, OperationalError, connect
 from dqlite_node import Node, NodeError
+from tests.faults import chains
 from tests.faults.outages.recording import run
 from tests.support.waiting import wait_until
 
@@ -176,6 +177,22 @@ class Stage(logging.Handler):
                     if time.monotonic() > give_up:
                         raise
                     time.sleep(0.05)
+
+    def extend_chain(self, kinds: Iterable[str], largest: int) -> None:
+        """Make a commit of each kind in the first database, and note the places that are told."""
+        with closing(connect(self.running, DATABASES[0], autocommit=True, timeout=PATIENCE)) as db:
+            for kind in kinds:
+                number = next(_numbers)
+                link = chains.draw_link(random.Random(number), number, kind, largest)
+                try:
+                    place = chains.commit(db, link)
+                except OperationalError as error:  # on a busy machine the leader may change
+                    if not error.is_ambiguous:
+                        self.note(("not applied", number))
+                    continue
+                self.note(number)
+                if place is not None:
+                    self.note(("place", number, place))
 
     @contextmanager
     def writing(self) -> Iterator[None]:

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.local_cluster import HOST, reserve_port
-from tests.faults.deltas import DeltaCount
+from tests.faults.deltas import DeltaCount, max_pipelined_entries
 from tests.faults.messages import ALARM, logged
 from tests.faults.outages.judge import DIFFERENT, NOT_STARTED, Wrong, judge
 from tests.faults.outages.outage import Kills, Moment, PowerCuts, Recording
 from tests.faults.outages.recording import copy_folder, enter_workspace, read_log
-from tests.faults.outages.situations import SITUATIONS
+from tests.faults.outages.situations import SITUATIONS, BulkCommits
 from tests.faults.outages.stage import Stage
 from tests.support.crashes import crashes
 
@@ -25,6 +25,7 @@ KILL = "kill"
 TRIED, SECOND = "outages", "in a repair"
 TORN = "torn writes"
 DELTAS = "deltas"
+PIPELINED = "max pipelined"
 MAX_KEPT = 3  #: states of a trial that are kept because something was wrong
 
 
@@ -103,6 +104,9 @@ class _Trial:
             with stage.client() as client:
                 deltas.add(client.health(5.0))
             self._counts[DELTAS] = deltas.rebuilt
+        if isinstance(self._situation, BulkCommits):
+            with stage.client() as client:
+                self._counts[PIPELINED] = max_pipelined_entries(client)
 
     def _run(
         self, state: Path, known: Iterable[object], action: Callable[[Stage], Wrong | None]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.faults.matrix.workloads.append import AppendWorkload
 from tests.faults.matrix.workloads.bank import BankWorkload
 from tests.faults.matrix.workloads.base import Verdict, Workload
+from tests.faults.matrix.workloads.bulk import BulkWorkload
 from tests.faults.matrix.workloads.cancel import CancelWorkload
 from tests.faults.matrix.workloads.clients import Target
 from tests.faults.matrix.workloads.copies import CopiesWorkload
@@ -33,6 +34,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         SerialWorkload,
         NoRetriesWorkload,
         WaitersWorkload,
+        BulkWorkload,
     )
 }
 

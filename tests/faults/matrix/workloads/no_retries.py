@@ -20,7 +20,7 @@ from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.writes import check_writes
 from tests.faults.matrix.expected import APPLIED, FAILED, IN_DOUBT, NOT_APPLIED
 from tests.faults.matrix.history import FAIL, UNKNOWN
-from tests.faults.matrix.workloads.base import Workload
+from tests.faults.matrix.workloads.bulk import BesideBulkWorkload
 from tests.faults.matrix.workloads.clients import Target
 
 INTO = "INSERT INTO writes (process, number, part) VALUES"
@@ -199,7 +199,7 @@ class SQLAlchemy:
         self._engine.dispose()
 
 
-class NoRetriesWorkload(Workload):
+class NoRetriesWorkload(BesideBulkWorkload):
     """Each write is there once and whole, with the keys that were told, or as its error says."""
 
     name = "no retries"

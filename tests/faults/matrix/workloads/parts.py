@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import random
-import sqlite3
 import time
 from contextlib import closing, suppress
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 from dqlite_dbapi import Error
-from dqlite_node.archive.restore import restore_file, survey
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.parts import State, check_parts
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads.aimed import AimedWorkload
 from tests.faults.matrix.workloads.copies import Tools
+from tests.faults.matrix.workloads.pasts import Pasts
 from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
 from tests.faults.small import SMALL_MEMORY, SMALL_PARTS
 
 MIN_ROWS, MAX_ROWS = 30, 500  #: rows of a page each that a transaction writes
 PACE = 400  #: rows a second that each large writer writes; see `large`
 MOMENTS = 4  #: to which each archive and history goes back in the end
-WITHOUT_TIMES = "wrote no times"  #: no moment can be restored at which another program has led
 #: SQL for the content of the row `key`, which fits no other row or transaction.
 CONTENT = "replace(hex(zeroblob(200)), '00', printf('%3d %6d %4d;', process, number, key))"
 NEWEST = "(SELECT * FROM journal ORDER BY rowid DESC LIMIT 1)"
@@ -136,32 +132,12 @@ class PartsWorkload(AimedWorkload):
         looks = [each for each in operations if each.function == "look" and each.outcome == OK]
         states = [(f"client {each.process}", State(*each.value)) for each in looks]
         states.append(("the end", State(*self.stored(LOOK)[0])))
-        has_past = False
-        for place in self.target.pasts:
-            try:
-                states += (restored := self._restored(place))
-                has_past |= bool(restored)
-            except Error as error:
-                has_past = True
-                if WITHOUT_TIMES not in str(error):
-                    self.surprises.append(f"{place} cannot be restored: {error!r}")
-        if self.target.pasts and not has_past:
-            self.surprises.append("no archive or history has a moment of the run")
+        since = self._times[0] if self.target.pasts else 0.0
+        pasts = Pasts(lambda then: State(*then.execute(LOOK).fetchone()), since, MOMENTS)
+        pasts.restore(self.target, self.randoms[0])
+        states += [(f"{place} at {moment}", state) for place, moment, state in pasts.states]
+        self.surprises += pasts.failures
         elements = "SELECT process, number FROM elements"
         added = self.stored(elements) + SetWorkload(self._other, seed=0).stored(elements)
         journal = self.stored("SELECT * FROM journal ORDER BY rowid")
         return check_parts(operations, journal, added, states)
-
-    def _restored(self, place: str) -> list[tuple[str, State]]:
-        """Go back to some moments that an archive or a member's history has."""
-        spans = [
-            (max(first / 1e6, self._times[0]), last / 1e6) for first, last in survey(place).spans
-        ]
-        spans, chance, states = [each for each in spans if each[0] < each[1]], self.randoms[0], []
-        for _ in range(MOMENTS if spans else 0):
-            moment = chance.uniform(*chance.choice(spans))
-            with TemporaryDirectory() as folder:
-                restore_file(place, self.target.database, Path(folder, "then"), moment, check=True)
-                with closing(sqlite3.connect(Path(folder, "then"))) as then:
-                    states.append((f"{place} at {moment}", State(*then.execute(LOOK).fetchone())))
-        return states

@@ -25,7 +25,8 @@ from tests.faults.matrix.checkers.serial_order import (
     check_serial_order,
 )
 from tests.faults.matrix.history import FAIL, Operation
-from tests.faults.matrix.workloads.base import Verdict, Workload
+from tests.faults.matrix.workloads.base import Verdict
+from tests.faults.matrix.workloads.bulk import BesideBulkWorkload
 from tests.faults.matrix.workloads.clients import PATIENCE, Target
 from tests.faults.matrix.workloads.dependent import KINDS, Dependent
 from tests.faults.matrix.workloads.replays import ReplayCounter
@@ -255,7 +256,7 @@ def holding_write_lock(connection: Connection[Any]) -> Iterator[None]:
             connection.rollback()
 
 
-class SerialWorkload(Workload):
+class SerialWorkload(BesideBulkWorkload):
     """Answers and rows are those of transactions that run one by one, in the order of commits."""
 
     name = "serial"
