@@ -16,6 +16,7 @@ _ROWS = (
     ("orders, autocommit, 16 clients", "orders-autocommit", ("flush", "volume")),
     ("a plain table, INSERT and commit, 16 clients", "plain", ("flush",)),
     ("a plain table, `begin=concurrent`, 16 clients", "plain-concurrent", ("flush",)),
+    ("a plain table, 100 rows in autocommit, 16 clients", "bulk", ("flush",)),
     ("the job queue, 8 workers", "queue", ("flush",)),
     ("the job queue, UPDATE ... RETURNING in autocommit", "queue-autocommit", ("flush",)),
     ("a sale, four writes and commit, 16 clients", "sale", ("flush",)),

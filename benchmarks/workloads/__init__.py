@@ -66,6 +66,7 @@ WORKLOADS = {
     "orders-autocommit": _inserts(orders, partial(Inserter, orders, autocommit=True)),
     "plain": _inserts(plain, partial(Inserter, plain)),
     "plain-concurrent": _inserts(plain, partial(Inserter, plain), options="begin=concurrent"),
+    "bulk": _inserts(plain, partial(Inserter, plain, autocommit=True, rows=100)),
     "sale": _inserts(sales, sales.Seller),
     "sale-concurrent": _inserts(sales, sales.Seller, options="begin=concurrent&ordered_keys=false"),
     "sale-batch": _inserts(sales, partial(sales.Seller, batches=True)),

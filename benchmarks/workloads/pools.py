@@ -33,8 +33,11 @@ class Connection:
         return self._lent.executemany(sql, rows)
 
     def transaction(self) -> AbstractAsyncContextManager[object]:
-        """Return a block. By default the first write begins a transaction, and the pool commits."""
-        return self._lent.transaction() if self.database.is_concurrent else nullcontext()
+        """Return a block that does nothing: the first write begins, and the pool commits.
+
+        So earlier reads are not protected, as with PostgreSQL's READ COMMITTED.
+        """
+        return nullcontext()
 
 
 class _PostgresConnection(Connection):
