@@ -25,7 +25,6 @@ PERIOD, BURST = 0.2, 4
 AIMED = 0.4  #: seconds without a pause when a fault is due
 LARGEST = 3_000_000  #: bytes of a transaction
 PART_PAGES = 64  #: so that a transaction of more than 1 MB goes to the log in parts
-MOMENTS = 1  #: to which each archive and history goes back in the end
 COMPANIONS = 4  #: clients that send bulk commits beside another workload
 COUNTS = ("chained", "pipelined", "restores")  #: that it adds to a verdict
 
@@ -40,8 +39,9 @@ class BulkWorkload(Workload):
     schema = chains.SCHEMA
     launcher, needs = ("env", f"DQLITE_PART_PAGES={PART_PAGES}"), ("archive",)
 
-    def __init__(self, target: Target, **options: Any) -> None:
+    def __init__(self, target: Target, *, has_archive: bool = True, **options: Any) -> None:
         super().__init__(target, **options)
+        self._has_archive = has_archive
         self._pipelined = 0
         self._restores = 0
         self._aimed_until = 0.0
@@ -91,8 +91,9 @@ class BulkWorkload(Workload):
     def judge(self) -> Findings:
         """Check the chain as it is now and as it is restored, and the errors under this fault."""
         operations = self.history.operations
-        pasts = Pasts(_read_restored, self._since, MOMENTS)
-        pasts.restore(self.target, self.randoms[0])
+        pasts = Pasts(_read_restored, self._since, moments=1)
+        # Each restore reads a whole log, so take one member's history, and the archive if any.
+        pasts.restore(self.target, self.randoms[0], most=2 if self._has_archive else 1)
         self._restores = len(pasts.states)
         findings = check_bulk(operations, chains.read_state(self.stored), pasts.states)
 
@@ -120,7 +121,7 @@ class BesideBulkWorkload(Workload):
 
     def __init__(self, target: Target, *, seed: int, **options: Any) -> None:
         super().__init__(target, seed=seed, **options)
-        self._bulk = BulkWorkload(target, seed=seed + 1, clients=COMPANIONS)
+        self._bulk = BulkWorkload(target, seed=seed + 1, clients=COMPANIONS, has_archive=False)
 
     def setup(self) -> None:
         """Make the tables of both."""

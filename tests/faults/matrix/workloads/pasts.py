@@ -26,10 +26,12 @@ class Pasts(Generic[T]):
         self.states: list[tuple[str, float, T]] = []  #: place, moment and what was read
         self.failures: list[str] = []
 
-    def restore(self, target: Target, chance: random.Random) -> None:
-        """Fill `states` and `failures`."""
+    def restore(self, target: Target, chance: random.Random, most: int | None = None) -> None:
+        """Fill `states` and `failures`; go to no further place once there are `most` states."""
         has_past = False
         for place in target.pasts:
+            if most is not None and len(self.states) >= most:
+                break
             try:
                 self._restore_from(place, target.database, chance)
             except Error as error:
