@@ -6,14 +6,17 @@ import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from datetime import datetime, timezone
+from itertools import product
 
 import pytest
 
 import dqlite_dbapi
-from tests.releases.builds import BRANCHES, DIRECTORIES, PROGRAMS, USERS, run
-from tests.releases.marks import each_release
+from tests.faults.matrix.workloads.bulk import COMPANIONS, COUNTS, PART_PAGES, BulkWorkload
+from tests.faults.matrix.workloads.clients import Target
+from tests.releases.builds import BRANCHES, DIRECTORIES, LAST, PROGRAMS, USERS, run
+from tests.releases.marks import BUILD_TIMEOUT, each_release
 from tests.support.waiting import wait_until
 
 COMMAND = (sys.executable, "-m", "dqlite_dbapi")
@@ -66,7 +69,41 @@ def make_leader(addresses, address):
         assert client.leader() == address
 
 
-def replace_members(old_python, addresses, start, *, is_secured, at_each_stage=lambda: None):
+@contextmanager
+def bulk_commits(addresses, *, restores):
+    """Send chains of bulk commits during the block; yield a function that waits for more."""
+    directories = [address.partition(":")[2] for address in addresses]
+    target = Target(addresses, "shop", pasts=directories if restores else ())
+    workload = BulkWorkload(target, seed=1, clients=COMPANIONS, has_archive=False)
+
+    def wait_for_more():
+        wanted = workload.history.acknowledged + 50
+        wait_until(lambda: workload.history.acknowledged >= wanted, 60)
+        workload.ask_leader()
+
+    workload.setup()
+    workload.start()
+    try:
+        yield wait_for_more
+    finally:
+        workload.stop()
+    verdict = workload.check()
+    assert verdict.passed, verdict
+    chained, pipelined, restored = (verdict.counts[name] for name in COUNTS)
+    print(f"chained commits {chained}, restores {restored}, max_pipelined_entries {pipelined}")
+
+
+def replace_members(
+    old_python,
+    addresses,
+    start,
+    *,
+    is_secured,
+    has_bulk=False,
+    ages=("new",),
+    at_each_stage=lambda: None,
+):
+    """Replace all members by those of each of the `ages` in turn."""
     pythons = {"old": old_python, "new": sys.executable}
 
     def member(age, address):
@@ -86,15 +123,20 @@ def replace_members(old_python, addresses, start, *, is_secured, at_each_stage=l
         make_leader(addresses, leader)
         for age, writer in writers.items():
             wait_for_writes(addresses, age, writer)
+        wait_for_bulk_commits()
         at_each_stage()
 
     # Old and new members lead in turns. Two are replaced as followers, and the last as the leader.
-    for address in addresses:
-        write_under(addresses[-1])
-        finish(members[address])
-        members[address] = member("new", address)
-        assert members[address].stdout.readline() == "ready\n"
-        write_under(address)
+    beside = (
+        bulk_commits(addresses, restores="old" in ages) if has_bulk else nullcontext(lambda: None)
+    )
+    with beside as wait_for_bulk_commits:
+        for age, address in product(ages, addresses):
+            write_under(addresses[-1])
+            finish(members[address])
+            members[address] = member(age, address)
+            assert members[address].stdout.readline() == "ready\n"
+            write_under(address)
 
     for age, writer in writers.items():
         acknowledged = int(finish(writer))
@@ -116,7 +158,20 @@ def test_no_write_of_a_user_is_lost_or_doubled(
     release, python_of, addresses, start, secret_file, monkeypatch
 ):
     monkeypatch.setenv("DQLITE_SECRET_FILE", secret_file)
-    replace_members(python_of(release), addresses, start, is_secured=True)
+    monkeypatch.setenv("DQLITE_PART_PAGES", str(PART_PAGES))
+    replace_members(python_of(release), addresses, start, is_secured=True, has_bulk=release is LAST)
+
+
+@pytest.mark.release
+@BUILD_TIMEOUT
+def test_members_of_the_last_release_are_brought_back_under_bulk_commits(
+    last_python, addresses, start, secret_file, monkeypatch
+):
+    monkeypatch.setenv("DQLITE_SECRET_FILE", secret_file)
+    monkeypatch.setenv("DQLITE_PART_PAGES", str(PART_PAGES))
+    replace_members(
+        last_python, addresses, start, is_secured=True, has_bulk=True, ages=("new", "old")
+    )
 
 
 @pytest.mark.release
