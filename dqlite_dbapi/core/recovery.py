@@ -115,7 +115,7 @@ def _with_holder(leader: OutcomeTracker, error: Busy) -> Flow[Error]:
     """Return `error` with the lock's holder, or the error with which the session was lost."""
     has_option = leader.options.begin == "concurrent" or leader.transaction.is_concurrent
     try:
-        yield from name_holder(error, leader.session, leader.options.database, has_option)
+        yield from name_holder(error, leader.session, leader.options, has_option)
     except Error as other:
         if other.is_disconnect:
             return other

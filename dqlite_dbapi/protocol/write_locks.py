@@ -6,6 +6,7 @@ import json
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import Busy, Error
+from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.protocol.membership import read_value
 from dqlite_dbapi.protocol.session import Session
@@ -18,6 +19,7 @@ _TERMINATE = "SELECT dqlite_terminate(?)"
 _TURNS = "SELECT dqlite_turns(?)"
 _PAUSE = 0.02  # seconds
 _MIN_AGE = 0.1  # seconds
+_RECENT = 1.0  #: seconds for which a holder counts as having just got the lock
 _TURNS_HINT = (
     "writers with begin=concurrent take turns after a conflict over automatic keys or times; if"
     " those may commit in any order, set ordered_keys=false for all of these writers, else shorten"
@@ -53,11 +55,29 @@ class WriteLock(NamedTuple):
 
     def describe(self) -> str:
         """Return a sentence that names the holder, but not its statement, and how to end it."""
+        waiting = f", and {_waiting(self.waiting)} for it" if self.waiting else ""
         return (
             f"{self.address} ({self.state}) has held the write lock of {self.database!r} for"
-            f" {self.seconds:.1f} s; if it hangs, end it with"
+            f" {self.seconds:.1f} s{waiting}; if it hangs, end it with"
             f" `dqlite-py cluster terminate URL {self.session}`"
         )
+
+
+def _waiting(count: int) -> str:
+    if count > 1:
+        return f"{count:,} other writers wait"
+    return f"{count or 'no'} other writer waits"
+
+
+def _busy_hint(lock: WriteLock, busy_timeout: float) -> str:
+    """Name the holder, unless it has just got the lock, and is only one of several writers."""
+    came_later = lock.seconds < busy_timeout / 2  # so others had the lock for most of the wait
+    if lock.seconds >= _RECENT or not (lock.waiting or came_later):
+        return lock.describe()
+    return (
+        f"{_waiting(lock.waiting)} for the write lock of {lock.database!r}, and its holder has only"
+        " just got it; use fewer writers at a time, or raise `busy_timeout`"
+    )
 
 
 def holders(session: Session, database: str | None = None) -> Flow[list[WriteLock]]:
@@ -82,21 +102,22 @@ def _lock_of(holder: dict[str, Any]) -> WriteLock:
     )
 
 
-def name_holder(error: Busy, session: Session, database: str, is_concurrent: bool) -> Flow[None]:
-    """Say in the hint who holds the lock. Programs compare the message, so that stays SQLite's.
+def name_holder(error: Busy, session: Session, options: Options, is_concurrent: bool) -> Flow[None]:
+    """Say in the hint who holds the lock, and how many wait for it.
 
-    Errors reach logs and end users, so the holder's statement is left out. `is_concurrent`: the
-    caller has that option already.
+    Programs compare the message, so that stays SQLite's. Errors reach logs and end users, so the
+    holder's statement is left out. `is_concurrent`: the caller has that option already.
     """
+    database = options.database
     if _CAPABILITY not in session.description:
         return
     has_turns = session.has_unordered and (yield from read_value(session, _TURNS, database))
 
     for holder in json.loads((yield from read_value(session, _OF_ONE, database))):
         if holder["session"] != session.number:
-            error.hint = _lock_of(holder).describe()
+            error.hint = _busy_hint(_lock_of(holder), options.busy_timeout)
             if reason := holder.get("keeps_lock"):
-                error.hint += f"; its transaction cannot be parked, since {reason}"
+                error.hint += f"; the holder's transaction cannot be parked, since {reason}"
             elif session.has_concurrent and not (is_concurrent or has_turns):
                 error.hint += f"; {_CONCURRENT_HINT}"
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
 from dqlite_dbapi import Busy, Client, ConnectionLost, NotSupportedError, connect
+from dqlite_dbapi.protocol import write_locks
 from dqlite_dbapi.protocol.health import Probe, Survey
 from dqlite_dbapi.protocol.write_locks import WriteLock
 from dqlite_dbapi.sql import without_values
@@ -75,6 +76,39 @@ def test_busy_error_names_the_lock_holder_in_its_details(single, database, holde
         assert "secret" not in caught.value.details
         holder.execute("COMMIT")
         other.execute("INSERT INTO t VALUES (2)")
+
+
+def busy_hint(single, database, busy_timeout):
+    with (
+        closing(connect(single.addresses, database, busy_timeout=busy_timeout)) as other,
+        pytest.raises(Busy) as caught,
+    ):
+        other.execute(WRITE)
+    return caught.value.hint
+
+
+def test_busy_error_counts_the_waiting_writers(single, database, holder, lock, monkeypatch):
+    with ExitStack() as stack:
+        for _ in range(3):
+            waiter = stack.enter_context(RawClient(single.addresses[0], database, patience=60_000))
+            waiter.send(Request.EXEC_SQL, 0, "BEGIN IMMEDIATE", ())
+        wait_until(lambda: lock().waiting == 3 and lock().seconds > 1)
+        hint = busy_hint(single, database, 0.01)
+        assert address_of(holder) in hint
+        assert "and 3 other writers wait for it" in hint
+
+        monkeypatch.setattr(write_locks, "_RECENT", 600)  # however busy this machine is
+        holder.execute("COMMIT")
+        wait_until(lambda: (now := lock()) and now.waiting == 2)
+        hint = busy_hint(single, database, 0.01)
+        assert hint.startswith(f"2 other writers wait for the write lock of {database!r}")
+        assert "terminate" not in hint
+
+
+@pytest.mark.parametrize(("seconds", "is_named"), [(0.0, False), (4.9, True)])
+def test_last_writer_of_a_queue_blames_only_a_holder_that_kept_it_waiting(seconds, is_named):
+    lock = WriteLock("app", 7, "b:2", seconds, None, 0, "BEGIN")
+    assert ("b:2" in write_locks._busy_hint(lock, busy_timeout=5)) == is_named
 
 
 @pytest.mark.parametrize("state", ["idle", "running", "not reading"])
