@@ -19,7 +19,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory.contents import read_identity
 from dqlite_node.data.lineage import Origin, read_origin
-from dqlite_node.data.log.reader import LocalFiles, LogReader, RemoteFiles
+from dqlite_node.data.log.reader import LocalLogFiles, LogReader, RemoteFiles
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
 from dqlite_node.settings import Settings
 
@@ -40,7 +40,7 @@ class Peers:
 
     def forget_log(self) -> None:
         """Discard the cached position in the local log."""
-        self._local = LogReader(LocalFiles(self._directory), libdqlite.checksum)
+        self._local = LogReader(LocalLogFiles(self._directory), libdqlite.checksum)
 
     def cluster(self) -> Cluster:
         """Return the cluster's identity."""

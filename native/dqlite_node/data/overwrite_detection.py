@@ -28,6 +28,7 @@ from dqlite_node.data.base.reader import COMMITTED, read_checkpoint, read_commit
 from dqlite_node.data.directory.contents import data_files
 from dqlite_node.data.directory.file_names import (
     BASE,
+    BASE_RECORDS,
     HISTORY,
     MANIFEST,
     METADATA_FILES,
@@ -244,7 +245,7 @@ def _mixed_error(directory: Path, surplus: list[str]) -> NodeStartError:
 
 
 def _live_manifest(directory: Path, phase: str) -> _Manifest:
-    """Return the manifest of a running member, without preallocated segments."""
+    """Return the manifest of a running member, without preallocated segments and databases."""
     names = os.listdir(directory)
     closed, opened = Segments.of(names)
     listed = [*METADATA_FILES, *(name for name in names if name.startswith(STATE))]
@@ -254,9 +255,10 @@ def _live_manifest(directory: Path, phase: str) -> _Manifest:
             if any(file.read(VERSION_SIZE)):
                 listed.append(name)
 
-    for folder in (BASE, HISTORY):
-        with suppress(FileNotFoundError, NotADirectoryError):
-            listed += [f"{folder}/{name}" for name in os.listdir(directory / folder)]
+    # Not the databases, which may be thousands: `_outdated` counts them all as listed.
+    listed += [name for name in BASE_RECORDS if (directory / name).exists()]
+    with suppress(FileNotFoundError, NotADirectoryError):
+        listed += [f"{HISTORY}/{name}" for name in os.listdir(directory / HISTORY)]
     return _Manifest(closed[-1].last if closed else 0, dict.fromkeys(listed, 0), phase)
 
 

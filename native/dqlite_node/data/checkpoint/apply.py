@@ -33,7 +33,7 @@ from dqlite_node.data.base.database_file import BATCH_PAGES, DatabaseFile
 from dqlite_node.data.base.page_changes import Changes, FileChange, PagesByFile, now
 from dqlite_node.data.base.reader import encode_committed, read_committed
 from dqlite_node.data.directory.contents import damage_hint
-from dqlite_node.data.directory.file_errors import damaged, read_whole
+from dqlite_node.data.directory.file_errors import damaged, read_whole, reading
 from dqlite_node.data.directory.file_names import BASE, NEW_BASE
 from dqlite_node.data.history.store import History
 from dqlite_node.data.log.reader import LocalFiles
@@ -63,6 +63,7 @@ MAX_KEPT = 256 << 20
 #: Bytes of the log for a member that catches up, unless the databases have more.
 MAX_HELD = 1 << 30
 _INT_SIZE = 8  #: bytes
+_HEAD_SIZE = 4096  #: bytes of the checkpoint record, which begins with its checksum and its entries
 
 
 def _pack(*numbers: int) -> bytes:
@@ -124,7 +125,7 @@ class Base:
         self._drops_damage = False
         self.folder = directory / BASE
         # Both are needed several times a second, and their cost grows with the number of databases.
-        self._parsed: tuple[bytes, CheckpointRecord] | None = None
+        self._parsed: tuple[object, CheckpointRecord] | None = None
         self._sized: tuple[CheckpointRecord, int] | None = None
 
     @property
@@ -132,10 +133,15 @@ class Base:
         """The current checkpoint record, or an empty one if there are no files."""
         path = self.folder / "mark"
         try:
-            content = read_whole(path)
-            parsed = self._parsed
-            if parsed is None or parsed[0] != content:
-                parsed = self._parsed = content, CheckpointRecord.from_json(content)
+            with reading(path), path.open("rb", buffering=0) as file:
+                head = file.read(_HEAD_SIZE)
+                stat = os.fstat(file.fileno())
+                # Two records can have the same size and time, but their heads differ.
+                version = head, stat.st_size, stat.st_ctime_ns
+                parsed = self._parsed
+                if parsed is None or parsed[0] != version:
+                    record = CheckpointRecord.from_json(head + file.readall())
+                    parsed = self._parsed = version, record
             return parsed[1]
         except FileNotFoundError:
             return CheckpointRecord()
@@ -429,7 +435,7 @@ class Base:
         index = self.checkpoint.index
         segments = closed_segments(self._directory)
         kept = 2 * self.kept_log
-        max_held = 0 if held is None else max(MAX_HELD, self.size)
+        max_held = 0 if held is None else max(MAX_HELD, self.cached_size)
         max_held += sum(each.weight for each in segments if each.last > index)
 
         left = sum(each.weight for each in segments)

@@ -168,7 +168,7 @@ class Checkpointer:
         if not libdqlite.has_leases():
             return None
 
-        budget = max(self.base.size, min(LEASE_FACTOR * self.base.kept_log, MAX_HELD))
+        budget = max(self.base.cached_size, min(LEASE_FACTOR * self.base.kept_log, MAX_HELD))
         saved = self.base.checkpoint.index
         for segment in reversed(closed_segments(self.directory)):
             if segment.last <= saved:

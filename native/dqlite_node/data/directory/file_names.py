@@ -99,6 +99,10 @@ QUARANTINE = _folder("older-copy", ANY_NAME)
 HISTORY = _folder("history", rf"{_CLOSED}\..+|(all)?\.(clock|limit)|\.(before|landmarks|log)")
 COPY = _folder("copy")  #: another member's data, while it is fetched
 NEXT = _folder("next", is_reserved=True)  #: the same, while it replaces the member's
+#: The paths of the files in the base that belong to no database. `../README.md` describes them.
+BASE_RECORDS = tuple(
+    f"{BASE}/{name}" for name in ("mark", "committed", "doubted", "finding", "replace")
+)
 #: The paths of the base and the log: all that is needed to rebuild the databases.
 BASE_AND_LOG = re.compile(rf"{BASE}/(?:mark|\d+(?:\.sums)?)|{_CLOSED}|{_OPEN}")
 

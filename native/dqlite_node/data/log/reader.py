@@ -76,8 +76,11 @@ class LocalFiles:
 
     def names(self) -> dict[str, int]:
         """See `Files`."""
+        return self._sizes_in("", f"{BASE}/", f"{HISTORY}/")
+
+    def _sizes_in(self, *folders: str) -> dict[str, int]:
         sizes = {}
-        for folder in ("", f"{BASE}/", f"{HISTORY}/"):
+        for folder in folders:
             if (self._directory / folder).is_dir():
                 with os.scandir(self._directory / folder) as entries:
                     for each in entries:
@@ -109,6 +112,18 @@ class LocalFiles:
     def lease(self) -> AbstractContextManager[None]:
         """See `Files`."""
         return nullcontext()
+
+
+class LocalLogFiles(LocalFiles):
+    """`LocalFiles` for a `LogReader`, which lists them for each read, and needs no database."""
+
+    def names(self) -> dict[str, int]:
+        """See `Files`. Of the base, it has only the two files that show whether there is one."""
+        sizes = self._sizes_in("", f"{HISTORY}/")
+        for name in (f"{BASE}/mark", f"{BASE}/0"):
+            with suppress(FileNotFoundError, NotADirectoryError):
+                sizes[name] = (self._directory / name).stat().st_size
+        return sizes
 
 
 class RemoteFiles:
