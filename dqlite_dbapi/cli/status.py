@@ -77,6 +77,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "weight": member.weight,
                 "failure_domain": member.failure_domain,
                 "certificate_days": member.certificate_days,
+                "copy_age": member.copy_age,
                 "archive_age": member.archive_age,
                 "settings": dict(member.settings),
                 "cache": member.cache and member.cache._asdict(),

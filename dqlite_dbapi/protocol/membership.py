@@ -119,6 +119,7 @@ _NEXT_SIZES = "SELECT dqlite_sizes(?)"
 _USAGE = "SELECT dqlite_usage()"
 _CANCEL = "SELECT dqlite_cancel(?)"
 _DISCONNECT = "SELECT dqlite_disconnect(?)"
+_AGE = "SELECT dqlite_age()"
 _ARCHIVE = "SELECT dqlite_archive()"
 PROFILE = "SELECT dqlite_profile()"
 FILES = "SELECT dqlite_files()"
@@ -178,8 +179,17 @@ def archive_age(session: Session) -> Flow[float | None]:
 
     Returns None without an archive, and if the member is too old to report it.
     """
+    return _seconds(session, _ARCHIVE)
+
+
+def copy_age(session: Session) -> Flow[float | None]:
+    """Return the member's `Inspection.age`; None also if it does not report that."""
+    return _seconds(session, _AGE)
+
+
+def _seconds(session: Session, query: str) -> Flow[float | None]:
     try:
-        ((age,),) = yield from _read(session, _ARCHIVE)
+        ((age,),) = yield from _read(session, query)
     except Error:
         return None
     return None if age is None else age / 1000

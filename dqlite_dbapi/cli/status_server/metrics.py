@@ -171,6 +171,13 @@ def _caches(health: Health) -> Iterator[Metric]:
 
 
 def _replication(health: Health) -> Iterator[Metric]:
+    text = "How far the member's copy lags behind the cluster, at most."
+    ages = GaugeMetricFamily("dqlite_copy_age_seconds", text, labels=["node"])
+    for member in health.members:
+        if member.copy_age is not None:
+            ages.add_metric([member.address], member.copy_age)
+    yield ages
+
     for name, text in _REPLICATION_COUNTS.items():
         metric = CounterMetricFamily(f"dqlite_replication_{name}", text, labels=["node"])
         for member in health.members:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import socket
 import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from urllib.parse import urlencode, urlsplit
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from dqlite_dbapi import Client, connect
 from dqlite_dbapi.cli import exit_status
+from dqlite_dbapi.cli.status import as_json, table_lines
 from dqlite_dbapi.cli.status_server.httpd import HttpResponse, HttpServer
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_node import LocalCluster
@@ -53,6 +55,34 @@ def test_probes_and_metrics_report_a_healthy_cluster(site, cluster):
     assert leads == {cluster.wait_leader()}
     assert found["dqlite_request_seconds_count", "health"] >= 3
     assert found["dqlite_data_dir_bytes",] > 0
+
+
+def test_status_and_metrics_say_how_far_a_member_is_behind(interposer, database):
+    with (
+        LocalCluster(3, launcher=interposer.launcher, network_latency_ms=50) as cluster,
+        closing(connect(cluster.addresses, database, autocommit=True)) as db,
+        Client(cluster.addresses) as client,
+    ):
+        db.execute("CREATE TABLE t (a)")
+        slow = cluster.members[(cluster.leader_index() + 1) % 3]
+        wait_until(lambda: client.inspect(slow.address).age is not None)
+        gauges = HealthGauges(None)
+
+        def is_reported():
+            db.execute("INSERT INTO t VALUES (1)")
+            gauges.update(client.health(10))
+            return any(e.is_behind for e in gauges.health.members if e.address == slow.address)
+
+        with interposer("hanging log", slow.pid):
+            wait_until(is_reported, 60, pause=0.2)
+
+    ages = {each["address"]: each["copy_age"] for each in as_json(gauges.health)["members"]}
+    (metric,) = (each for each in gauges.collect() if each.name == "dqlite_copy_age_seconds")
+    assert {each.labels["node"]: each.value for each in metric.samples}.items() <= ages.items()
+    assert max(metric.samples, key=lambda each: each.value).labels["node"] == slow.address
+    assert ages[slow.address] > 4
+    warning = f"- {slow.address} may lack the newest writes: it is up to {ages[slow.address]:.0f} s"
+    assert f"{warning} behind" in table_lines(gauges.health)
 
 
 def test_the_size_of_a_directory_includes_folders(tmp_path):
