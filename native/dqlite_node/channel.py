@@ -56,6 +56,7 @@ CHANNEL_SOCKET = "member.channel-socket"
 SQL_SOCKET = "member.sql-socket"
 
 CHUNK = 65536  #: bytes that are read at a time
+MAX_MESSAGE = 4 << 20  #: bytes that a member keeps of a message whose end has not come
 
 Message = dict[str, Any]
 

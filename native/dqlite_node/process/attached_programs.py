@@ -62,7 +62,7 @@ class Attachment:
         return is_freed and time.monotonic() < self.requested_at + LINGER
 
     def receive(self) -> list[Message] | None:
-        """Return the messages that have arrived, or None if the channel is closed."""
+        """Return the messages that have arrived, or None if the channel is closed or unusable."""
         try:
             data = self.socket.recv(channel.CHUNK)
             messages, self._received = channel.decode(self._received + data)
@@ -70,7 +70,7 @@ class Attachment:
             return []
         except (OSError, ValueError):
             return None
-        return messages if data else None
+        return messages if data and len(self._received) <= channel.MAX_MESSAGE else None
 
     def send(self, event: str, *descriptors: int, **details: Any) -> None:
         """Send a message, or keep it for `flush`. Only the first one may have descriptors."""

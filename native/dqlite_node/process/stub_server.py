@@ -12,14 +12,15 @@ import os
 import socket
 import struct
 import threading
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
 from typing import Any
 
 from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER, SQLITE_ERROR
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.sockets import Peer, shut
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
 from dqlite_dbapi.protocol.profile import Profile
@@ -35,12 +36,45 @@ from dqlite_node.process.stub_file_server import StubFiles
 
 IDLE_TIMEOUT = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
+MAX_CONNECTIONS = 128  #: each has a thread; another one takes the place of the one idle longest
 # The codes of the types.
 _TEXT = 3
 _BLOB = 4
 _NULL = 5
 _WAITING = "this member is waiting for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
+
+_Connection = socket.socket | BlockingConnection
+
+
+class _Connections:
+    """The open connections, of which there are at most `MAX_CONNECTIONS`. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._open: OrderedDict[_Connection, None] = OrderedDict()  # the longest idle one first
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def serving(self, peer: _Connection) -> Iterator[None]:
+        """Count a connection during a block, which must not close it."""
+        with self._lock:
+            self._open[peer] = None
+            if len(self._open) > MAX_CONNECTIONS:
+                idle, _ = self._open.popitem(last=False)
+                if isinstance(idle, BlockingConnection):
+                    idle.abort()
+                else:
+                    shut(idle)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._open.pop(peer, None)
+
+    def note_request(self, peer: _Connection) -> None:
+        """Make a connection the last one to be closed."""
+        with self._lock, suppress(KeyError):  # it is being closed already
+            self._open.move_to_end(peer)
 
 
 class _Handler(BaseRequestHandler):
@@ -53,11 +87,11 @@ class _Handler(BaseRequestHandler):
         _serve(self.server, self.request, UNRESTRICTED.all_rights)
 
 
-def _serve(server: _Server, peer: socket.socket | BlockingConnection, rights: Right) -> None:
+def _serve(server: _Server, peer: _Connection, rights: Right) -> None:
     """Answer requests until the peer disconnects, times out, or sends a Raft request."""
     requests = FrameBuffer(CHUNK)
     is_new = True
-    with closing(peer), suppress(OSError, Error):
+    with closing(peer), server.connections.serving(peer), suppress(OSError, Error):
         peer.settimeout(IDLE_TIMEOUT)
         while data := peer.recv(CHUNK):
             # A connection begins with one word, the version of the protocol.
@@ -66,6 +100,7 @@ def _serve(server: _Server, peer: socket.socket | BlockingConnection, rights: Ri
             while (request := requests.next_frame()) is not None:
                 if request.kind not in list(Request):  # another member's, for Raft
                     return
+                server.connections.note_request(peer)
                 peer.sendall(server.answer(request, rights))
 
 
@@ -117,6 +152,7 @@ class _Server(ThreadingMixIn, TCPServer):
         profile: Callable[[], Profile],
         files: StubFiles | None,
     ) -> None:
+        self.connections = _Connections()
         self._profile = profile
         self._files = files
         fixed = {
