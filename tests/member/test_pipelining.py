@@ -15,10 +15,10 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from dqlite_node.archive.restore import member_histories
-from dqlite_node.data.checkpoint.apply import Base
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.raw import RawClient
+from tests.support.segments import last_written
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -33,14 +33,6 @@ COUNTS = "SELECT writer, count(*) FROM t GROUP BY writer"
 SMALL, BULK, LARGE = (1, 1), (1, 100), (100_000, 100)
 #: Each follower is needed for a quorum, and the leader waits for it for 15 s at least.
 PAIR = {"n": 2, "network_latency_ms": 1000}
-
-
-def last_written(member):
-    """The last entry on a member's disk, committed or not; 0 while a segment is renamed."""
-    try:
-        return Base(member.data_dir).last_entry
-    except OSError:
-        return 0
 
 
 def read_counter(member, name):
@@ -132,8 +124,8 @@ def test_a_batch_goes_at_once_if_no_commit_can_join_it(writers, kinds, in_log, s
     assert [each.is_single for each in entries] == singles
 
 
-def test_pipelined_entries_of_all_databases_have_at_most_16_mb(writers):
-    """Each database has a first entry, and two more of 3.3 MB. Five of those eight fit."""
+def test_unconfirmed_entries_of_all_databases_have_at_most_16_mb(writers):
+    """Each database has a small commit, and two of 3 MB. Five of those fit; all later ones wait."""
     pair = writers(**PAIR)
     connections = [pair.open(database=f"app{n}") for n in range(4) for _ in range(3)]
     for connection in connections[::3]:
@@ -142,9 +134,9 @@ def test_pipelined_entries_of_all_databases_have_at_most_16_mb(writers):
 
     with pair.without_quorum():
         for number, connection in enumerate(connections):
-            pair.commit(connection, (32_500, 100) if number % 3 else BULK)
-        wait_until(lambda: last_written(pair.leader) >= before + 4 + 5)
-        assert last_written(pair.leader) == before + 4 + 5
+            pair.commit(connection, (30_000, 100) if number % 3 else BULK)
+        wait_until(lambda: last_written(pair.leader) >= before + 3 + 5)
+        assert last_written(pair.leader) == before + 3 + 5
     assert all(len(each.execute(COUNTS).fetchall()) == 3 for each in connections)
 
 

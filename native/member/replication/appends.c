@@ -14,14 +14,27 @@ static _Thread_local struct append {
 	struct raft_io_append *request;
 	raft_io_append_cb done;
 	unsigned long long first; /* entry */
+	size_t size;              /* bytes of memory that its entries take */
 	int queued_state;         /* of the request, in libdqlite's state machine; it changes when a waiting request's write begins */
 } *appends, *last_append; /* those under way, in the order in which they end */
 
+static _Thread_local size_t unwritten;
+static _Thread_local long long writes_since; /* ms, when the first append became the first */
 static _Thread_local bool is_superseded;
 
 unsigned long long first_unwritten(void)
 {
 	return appends == NULL ? ULLONG_MAX : appends->first;
+}
+
+size_t unwritten_bytes(void)
+{
+	return unwritten;
+}
+
+long long write_duration_ms(void)
+{
+	return appends == NULL ? 0 : now_ms() - writes_since;
 }
 
 bool is_superseded_answer(const struct raft_message *message)
@@ -51,11 +64,16 @@ static void finish_append(struct raft_io_append *request, int status)
 	if (append == last_append) {
 		last_append = before;
 	}
+	unwritten -= append->size;
+	writes_since = now_ms();
 	is_superseded = shares_write_with_next(append);
 	free(append);
-	done(request, status);
+	/* A stop cancels the writes that have not begun. libdqlite would take their entries back, and abort if a quorum has committed them.
+	 * It uses the log no more by then, and the next start gets the entries from the leader.
+	 */
+	done(request, is_member_stopping() ? 0 : status);
 	is_superseded = false;
-	send_parts();
+	send_waiting();
 }
 
 int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const struct raft_entry *entries, unsigned count,
@@ -70,7 +88,15 @@ int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const st
 		free(append);
 		return end_on_error(rc, "the disk returned an error for a write to the log");
 	}
-	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1, sm_state(&request->sm) };
+	*append = (struct append){ .request = request,
+				   .done = done,
+				   .first = raft_last_index(member_raft()) - count + 1,
+				   .size = memory_of_entries(entries, count),
+				   .queued_state = sm_state(&request->sm) };
+	unwritten += append->size;
+	if (appends == NULL) {
+		writes_since = now_ms();
+	}
 	*(last_append == NULL ? &appends : &last_append->next) = append;
 	last_append = append;
 	note_busy(member_raft());

@@ -9,8 +9,8 @@
 
 #include <stdlib.h>
 
-/* A large transaction waits for members that are behind. It may send its next parts, 8 MB, each time that this member has got so
- * many bytes: then the member draws nearer, and the client sees progress meanwhile.
+/* A large transaction waits for a member that is being promoted. It may send its next parts, 8 MB, each time that this member has got
+ * so many bytes: then the member draws nearer, and the client sees progress meanwhile.
  */
 enum { GRANTED_AFTER = 24 << 20 };
 enum { LEAST_READ = 4 << 20 }; /* bytes of segments, for one message */
@@ -41,20 +41,11 @@ static enum outcome read_with(struct backlog *backlog, raft_index index)
 	return rc == 0 ? FOUND : rc == RAFT_BUSY ? NOT_CLOSED : LOST;
 }
 
-static size_t size_of(const struct raft_entry *entries, size_t count)
-{
-	size_t size = 0;
-	for (size_t i = 0; i < count; i++) {
-		size += entries[i].buf.len > LEAST_ENTRY ? entries[i].buf.len : LEAST_ENTRY;
-	}
-	return size;
-}
-
 /* Segments are small if `kept_log` is. With one for each answer, a member would not keep up with a writer. */
 static void add_following(struct backlog *backlog)
 {
 	struct closed_segment *all = &backlog->segment, next;
-	size_t size = size_of(all->entries, all->count);
+	size_t size = memory_of_entries(all->entries, all->count);
 	while (size < LEAST_READ && all->first + all->count <= backlog->until && read_closed_segment(all->first + all->count, &next) == 0) {
 		bool follows = next.first == all->first + all->count;
 		struct raft_entry *entries = follows ? raft_realloc(all->entries, (all->count + next.count) * sizeof *entries) : NULL;
@@ -63,7 +54,7 @@ static void add_following(struct backlog *backlog)
 			return;
 		}
 		memcpy(entries + all->count, next.entries, next.count * sizeof *entries);
-		size += size_of(next.entries, next.count);
+		size += memory_of_entries(next.entries, next.count);
 		all->entries = entries;
 		all->count += next.count;
 		raft_free(next.entries);
@@ -143,7 +134,7 @@ static bool send_found(struct backlog *backlog, unsigned place)
 	if (send_entries(r, place, &backlog->send, &message, after_sending) != 0) {
 		return false;
 	}
-	follower->ungranted += size_of(message.append_entries.entries, follower->awaited - backlog->before);
+	follower->ungranted += memory_of_entries(message.append_entries.entries, follower->awaited - backlog->before);
 	if (follower->ungranted >= GRANTED_AFTER) {
 		follower->granted = raft_last_applied(r);
 		follower->ungranted = 0;

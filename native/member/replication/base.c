@@ -66,6 +66,15 @@ size_t log_in_memory(void)
 	return bytes < KEPT ? bytes : KEPT;
 }
 
+size_t memory_of_entries(const struct raft_entry *entries, size_t count)
+{
+	size_t size = 0;
+	for (size_t i = 0; i < count; i++) {
+		size += entries[i].buf.len > LEAST_ENTRY ? entries[i].buf.len : LEAST_ENTRY;
+	}
+	return size;
+}
+
 /* --- while the member runs ------------------------------------------------------------------------ */
 
 static int apply_command(struct raft_fsm *fsm, const struct raft_buffer *entry, raft_index index, raft_term term)
@@ -144,7 +153,7 @@ void __wrap_logSnapshot(struct raft_log *log, raft_index last, unsigned trailing
 		if (left >= most && index < unwritten && (index < held || left >= HELD)) {
 			break;
 		}
-		left += entry->buf.len > LEAST_ENTRY ? entry->buf.len : LEAST_ENTRY;
+		left += memory_of_entries(entry, 1);
 	}
 	if (trailing < last) { /* else libdqlite would no longer send a new member the log, although it is whole */
 		logSnapshot(log, last, trailing);

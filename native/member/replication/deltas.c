@@ -71,7 +71,7 @@ static struct {
 static void scan_entry(raft_index index, const struct raft_entry *entry)
 {
 	scanned.index = index;
-	scanned.position += entry->buf.len > LEAST_ENTRY ? entry->buf.len : LEAST_ENTRY;
+	scanned.position += memory_of_entries(entry, 1);
 	struct frames_entry frames;
 	if (entry->type != RAFT_COMMAND || !read_entry(&entry->buf, &frames)) {
 		return;

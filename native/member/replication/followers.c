@@ -74,19 +74,20 @@ void hold_log(struct follower *follower, bool anew)
 	follower->held_until = now_ms() + (is_foreign(follower) ? SHORT_HELD_MS : HELD_MS);
 }
 
-unsigned long long stored_by_all(long long since)
+/* A member becomes a voter only when it has caught up, which it might never do beside a writer that does not pause. */
+unsigned long long stored_for_parts(long long since)
 {
-	unsigned long long stored = raft_last_applied(member_raft());
-	long long now = now_ms();
-	stored = stored < first_unwritten() ? stored : first_unwritten() - 1;
-	for (const struct follower *f = followers; f < followers + MOST_FOLLOWERS; f++) {
-		unsigned long long counted = f->stored > f->granted ? f->stored : f->granted;
-		bool takes_part = f->heard_at != 0 && now - f->heard_at < SILENT_MS && !f->has_gap;
-		if (takes_part && now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS && counted < stored) {
-			stored = counted;
-		}
+	const struct raft *r = member_raft();
+	unsigned long long stored = r->last_applied < first_unwritten() ? r->last_applied : first_unwritten() - 1;
+	if (r->leader_state.promotee_id == 0) {
+		return stored;
 	}
-	return stored;
+	const struct follower *f = follower_of(r->leader_state.promotee_id);
+	long long now = now_ms();
+	unsigned long long counted = f->stored > f->granted ? f->stored : f->granted;
+	bool takes_part = f->heard_at != 0 && now - f->heard_at < SILENT_MS && !f->has_gap;
+	bool makes_progress = now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS;
+	return takes_part && makes_progress && counted < stored ? counted : stored;
 }
 
 void shorten_hold(struct follower *follower)

@@ -159,7 +159,7 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 	note_room_of(id);
 	count_sent_bytes(id);
 	int rc = take_probe_answer(r, id, result) ? 0 : recvAppendEntriesResult(r, id, address, result);
-	send_parts();
+	send_waiting();
 	review_reads(false);
 	return rc;
 }

@@ -7,6 +7,7 @@
 struct raft_append_entries;
 struct raft_append_entries_result;
 struct raft_buffer;
+struct raft_entry;
 struct raft_io_send;
 struct raft_message;
 struct uv_buf_t;
@@ -14,6 +15,9 @@ struct uv_buf_t;
 /* appends.c */
 /* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
 unsigned long long first_unwritten(void);
+/* The memory that these entries take; and the ms for which the first of them has been the next to be written, or 0. */
+size_t unwritten_bytes(void);
+long long write_duration_ms(void);
 /* Whether this is a follower's answer to entries, and the answer to later ones of the same write follows at once. */
 bool is_superseded_answer(const struct raft_message *message);
 
@@ -30,6 +34,8 @@ enum {
 	NAMED_FILES = 2,  /* the format of a snapshot that names files; libdqlite's own is 1 */
 	LEAST_ENTRY = 256 /* bytes of memory that an entry takes, even an empty one as for a named lock */
 };
+/* Bytes that entries take in memory. */
+size_t memory_of_entries(const struct raft_entry *entries, size_t count);
 /* Bytes of the applied log that stay in memory. */
 size_t log_in_memory(void);
 
@@ -108,6 +114,12 @@ void end_incomplete(void);
 /* Return whether this is the event loop; the statement then begins again in the thread for files (server/reads.c). */
 bool hands_over(sqlite3_context *context);
 
+/* flow_control.c */
+/* Entries of so many bytes were sent to member `i`. */
+void add_to_window(unsigned i, size_t size);
+/* Whether member `i` must get no more entries for now. It is sent a heartbeat instead, if one is due. */
+bool holds_entries_back(struct raft *r, unsigned i);
+
 /* followers.c */
 struct follower {
 	unsigned long long id;
@@ -124,6 +136,8 @@ struct follower {
 	unsigned features;          /* as of then; 0 before that */
 	unsigned long long probed, answered; /* numbers of the last probe that it was sent, and has answered: see read_index.c */
 	size_t uncounted_bytes;     /* of the messages to it since its last answer, or the last failed send */
+	unsigned long long window_start; /* an entry that it was sent: see flow_control.c */
+	size_t window_bytes;        /* of the entries that it was sent after that one */
 	size_t delta_window;        /* bytes of the log that it keeps in memory; 0 if it takes no deltas */
 	unsigned long long pipelined_after; /* deltas refer only to later entries than this one */
 	/* While it gets entries from the disk: */
@@ -141,8 +155,10 @@ void forget_followers(void);
 bool is_listed(unsigned long long id);
 /* Keep all further entries for a member that copies files, until it has them. `anew`: its copy has those kept so far. */
 void hold_log(struct follower *follower, bool anew);
-/* The last committed entry that this member has stored, and all others that have made progress lately or since then, in ms. */
-unsigned long long stored_by_all(long long since);
+/* The last committed entry that this member has stored; and also one that is being promoted, if that has made progress lately or since
+ * then, in ms.
+ */
+unsigned long long stored_for_parts(long long since);
 /* The member has caught up, so that what it needs is not kept for long. */
 void shorten_hold(struct follower *follower);
 /* The first entry that is kept so, on the disk or `in_memory`; ULLONG_MAX for none. */
@@ -221,9 +237,15 @@ void before_entry(size_t size);
 /* A database with so many pages was removed. */
 void note_removal(unsigned pages);
 
+/* send_queues.c */
+/* Call it before Raft starts. */
+void limit_send_queues(struct raft *r);
+/* Send a message whose loss does no harm. */
+void send_or_drop(struct raft *r, const struct raft_message *message);
+
 /* sending.c */
-/* Write more parts, since a member has stored some. */
-void send_parts(void);
+/* A member has stored entries: write the parts and batches that have waited for that. */
+void send_waiting(void);
 
 /* snapshots.c */
 /* Remove a database that a leader's snapshot does not have. Return an error code of Raft. */

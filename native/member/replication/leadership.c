@@ -80,6 +80,7 @@ int __wrap_raft_start(struct raft *r)
 	note_election_timeout(r->election_timeout);
 	raft_uv_set_connect_retry_delay(r->io, RECONNECT_MS);
 	skip_removed_members(r);
+	limit_send_queues(r);
 	note_busy(r);
 	raft_set_snapshot_threshold(r, 1); /* so that it asks base.c each time it has applied something */
 	reset_receipts();

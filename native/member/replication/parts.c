@@ -30,6 +30,7 @@ static _Thread_local bool asks; /* the next message has no entries, but asks for
 static _Thread_local bool tells;
 static _Thread_local unsigned long long last_sent; /* entry of the last message */
 static _Thread_local unsigned sent;                /* number of its entries */
+static _Thread_local size_t sent_size;             /* bytes of memory that they take */
 
 static atomic_ullong wanted;  /* the entry that a snapshot has to have; 0: none is wanted */
 static atomic_ullong offered; /* last entry of the snapshot for other programs; 0: there is none */
@@ -109,12 +110,14 @@ void limit_message(struct raft_message *message)
 	}
 	append->n_entries = sent = count;
 	last_sent = append->prev_log_index + count;
+	sent_size = memory_of_entries(append->entries, count);
 }
 
 /* libdqlite calls this when it has sent entries to a member that takes them as they come. */
 void __wrap_progressOptimisticNextIndex(struct raft *r, unsigned i, raft_index next)
 {
 	progressOptimisticNextIndex(r, i, next < last_sent + 1 ? next : last_sent + 1);
+	add_to_window(i, sent_size);
 }
 
 /* Take away what this member has applied. The leader has the same, since that is committed, but libdqlite looks for it in the

@@ -21,8 +21,6 @@
  */
 #include "commits.h"
 
-#include <stdlib.h>
-
 #define LEAST_PROBE (1ULL << 62)
 
 static unsigned long long next_probe;    /* its number; 0 before the first read */
@@ -31,12 +29,6 @@ static queue waits = { &waits, &waits }; /* in the order of their arrival */
 static struct read_wait *wait_at(queue *place)
 {
 	return QUEUE_DATA(place, struct read_wait, place);
-}
-
-static void free_probe(struct raft_io_send *request, int status)
-{
-	(void)status;
-	free(request);
 }
 
 static void send_probe(struct raft *r, const struct raft_server *voter, struct follower *follower)
@@ -50,11 +42,8 @@ static void send_probe(struct raft *r, const struct raft_server *voter, struct f
 				    .prev_log_term = r->current_term,
 				    .leader_commit = r->commit_index }
 	};
-	struct raft_io_send *request = malloc(sizeof *request);
 	follower->probed = next_probe++;
-	if (request != NULL && r->io->send(r->io, request, &message, free_probe) != 0) {
-		free(request);
-	}
+	send_or_drop(r, &message);
 }
 
 /* Probe the voters whose answers the last read lacks. `repeats`: also those that have yet to answer a probe. */

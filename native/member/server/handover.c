@@ -373,6 +373,7 @@ static void review(struct raft_timer *timer)
 	if (is_over(member_raft())) {
 		raft_timer_stop(member_raft(), timer);
 		handover.stage = INACTIVE;
+		note_handover(false);
 		release_all(is_work); /* first, so that writers get on between two attempts */
 		release_all(is_next_handover);
 		return;
@@ -410,6 +411,7 @@ static bool begin_handover(const struct request_call *call, struct held *request
 		return false;
 	}
 	handover.stage = DRAINING;
+	note_handover(true);
 	return true;
 }
 
