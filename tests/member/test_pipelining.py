@@ -41,11 +41,6 @@ def read_counter(member, name):
     return json.loads(counters)[name]
 
 
-def count_writes(member):
-    with open(f"/proc/{member.pid}/io") as counters:
-        return next(int(line.split()[1]) for line in counters if line.startswith("syscw"))
-
-
 class Writers:
     """A new cluster, and commits that run in the background, each on a connection of its own."""
 
@@ -220,19 +215,3 @@ def test_history_lists_each_of_16_bulk_commits_and_undo_takes_one_back(writers):
     assert done.exit_code == 0, done.output
     unchanged = "SELECT writer, count(*) FROM t WHERE v != 'changed' GROUP BY writer"
     assert pair.db.execute(unchanged).fetchall() == [(4, 100)]
-
-
-def test_a_follower_answers_once_for_the_entries_of_one_write(writers, interposer):
-    """Each answer is a call of write(). The first entry has a write to the log of its own."""
-    pair = writers(launcher=interposer.launcher, **PAIR)
-    (follower,) = pair.followers
-    connections = [pair.open() for _ in range(50)]
-    received = read_counter(follower, "rebuilds")
-    with interposer("hanging log", follower.pid):
-        for connection in connections:
-            pair.commit(connection, BULK)
-        wait_until(lambda: read_counter(follower, "rebuilds") >= received + 50)
-        before = count_writes(follower)
-    for call in pair.calls:
-        call.result()
-    assert count_writes(follower) - before < 25

@@ -15,12 +15,10 @@ static _Thread_local struct append {
 	raft_io_append_cb done;
 	unsigned long long first; /* entry */
 	size_t size;              /* bytes of memory that its entries take */
-	int queued_state;         /* of the request, in libdqlite's state machine; it changes when a waiting request's write begins */
 } *appends, *last_append; /* those under way, in the order in which they end */
 
 static _Thread_local size_t unwritten;
 static _Thread_local long long writes_since; /* ms, when the first append became the first */
-static _Thread_local bool is_superseded;
 
 unsigned long long first_unwritten(void)
 {
@@ -35,17 +33,6 @@ size_t unwritten_bytes(void)
 long long write_duration_ms(void)
 {
 	return appends == NULL ? 0 : now_ms() - writes_since;
-}
-
-bool is_superseded_answer(const struct raft_message *message)
-{
-	return is_superseded && message->type == RAFT_IO_APPEND_ENTRIES_RESULT && message->append_entries_result.rejected == 0;
-}
-
-/* libdqlite has one write under way at a time. So if that of the next append has begun, it is the one that has just ended. */
-static bool shares_write_with_next(const struct append *append)
-{
-	return append->next != NULL && sm_state(&append->next->request->sm) != append->next->queued_state;
 }
 
 static void finish_append(struct raft_io_append *request, int status)
@@ -66,13 +53,11 @@ static void finish_append(struct raft_io_append *request, int status)
 	}
 	unwritten -= append->size;
 	writes_since = now_ms();
-	is_superseded = shares_write_with_next(append);
 	free(append);
 	/* A stop cancels the writes that have not begun. libdqlite would take their entries back, and abort if a quorum has committed them.
 	 * It uses the log no more by then, and the next start gets the entries from the leader.
 	 */
 	done(request, is_member_stopping() ? 0 : status);
-	is_superseded = false;
 	send_waiting();
 }
 
@@ -88,11 +73,7 @@ int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const st
 		free(append);
 		return end_on_error(rc, "the disk returned an error for a write to the log");
 	}
-	*append = (struct append){ .request = request,
-				   .done = done,
-				   .first = raft_last_index(member_raft()) - count + 1,
-				   .size = memory_of_entries(entries, count),
-				   .queued_state = sm_state(&request->sm) };
+	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1, memory_of_entries(entries, count) };
 	unwritten += append->size;
 	if (appends == NULL) {
 		writes_since = now_ms();

@@ -18,8 +18,6 @@ unsigned long long first_unwritten(void);
 /* The memory that these entries take; and the ms for which the first of them has been the next to be written, or 0. */
 size_t unwritten_bytes(void);
 long long write_duration_ms(void);
-/* Whether this is a follower's answer to entries, and the answer to later ones of the same write follows at once. */
-bool is_superseded_answer(const struct raft_message *message);
 
 /* archive.c */
 /* `term`: the one in which this member leads; 0 if it does not. */
