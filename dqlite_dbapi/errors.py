@@ -185,6 +185,17 @@ class NotSupportedError(DatabaseError, standard.NotSupportedError):
     """The member does not support this, or the driver blocks it as unsafe (PEP 249)."""
 
 
+class ExtensionMissing(NotSupportedError, OperationalError, AttributeError):  # type: ignore[override]
+    """The members lack the extension that `load_extension` names.
+
+    Programs that can do without one catch `OperationalError`, which `sqlite3` raises, or
+    `AttributeError`, since some builds of Python lack the method.
+    """
+
+
+ExtensionMissing.__name__ = "NotSupportedError"  # as released: libraries map errors by their names
+
+
 class ClientError(Error):
     """Base class for a missing leader, a lost connection and a closed cluster client."""
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sqlite3
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
@@ -98,3 +100,16 @@ def test_listener_for_sqlite_vec_works_if_the_members_have_it(create, url_for, s
         distance(single)
     with LocalCluster(1, extensions=[sqlite_vec.loadable_path()]) as members:
         assert distance(members) == 5
+
+
+@pytest.mark.parametrize("caught", [AttributeError, sqlite3.OperationalError])
+def test_listener_can_do_without_an_extension(make_engine, caught):
+    def load(raw, _record):
+        with suppress(caught):
+            raw.enable_load_extension(True)
+            raw.load_extension("missing")
+
+    engine = make_engine()
+    sa.event.listen(engine, "connect", load)
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("SELECT 1").scalar() == 1
