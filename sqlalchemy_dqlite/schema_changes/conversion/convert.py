@@ -53,6 +53,8 @@ class _Step(NamedTuple):
     rule: str
     using: str | None = None
     postgresql_using: str | None = None
+    #: Whether `using` may give binary JSONB, which has to become text first.
+    decodes_using: bool = False
 
 
 class Conversions:
@@ -78,8 +80,11 @@ class Conversions:
             )
 
         before = self._type_of_values(column, options.get("existing_type"))
-        after = self._declared(declared) if kind is None else ColumnType.of(dialect, declared, kind)
-        if kind is not None:
+        existing = ColumnType.of(dialect, declared, to_instance(options.get("existing_type")))
+        if kind is None:
+            after = existing if existing.writes_jsonb else self._declared(declared)
+        else:
+            after = ColumnType.of(dialect, declared, kind)
             self._types[column] = kind, after
         if after.kind is not before.kind:
             _convert_default(column, after.impl)
@@ -87,13 +92,20 @@ class Conversions:
         leaves_jsonb = before.may_have_jsonb and not (after.writes_jsonb or kind is None)
         if leaves_jsonb:
             _convert_jsonb_default(column)
-        is_same = normalized(declared) == normalized(before.declared) and not leaves_jsonb
+        is_same = normalized(declared) == normalized(before.declared)
+        if leaves_jsonb and (existing.writes_jsonb or existing.kind is not Kind.JSON):
+            is_same = False
+        if after.writes_jsonb and before.kind is Kind.JSON and self._must_stay_text(column):
+            is_same = True
 
         pg_using = options.get("postgresql_using")
         to_utc = getattr(dialect, "timezone", None) == "utc"
         if using is not None:
             result_rule = rule(None, after, to_utc=to_utc)
-            step = _Step(None, after, result_rule or "v", using=_expression(dialect, using))
+            takes_bytes = after.writes_jsonb or after.kind in (Kind.BINARY, Kind.OTHER)
+            decodes = before.may_have_jsonb and not takes_bytes
+            expression = _expression(dialect, using)
+            step = _Step(None, after, result_rule or "v", using=expression, decodes_using=decodes)
         elif is_same and after.kind is not Kind.UUID:
             step = _Step(before, after, "v")
         else:
@@ -121,7 +133,17 @@ class Conversions:
         return existing if existing.kind is Kind.UUID else self._declared(declared)
 
     def _declared(self, name: str) -> ColumnType:
-        return ColumnType.of(self._dialect, name, reflected_type(self._dialect, name))
+        # The name JSONB may stand for PostgreSQL's type, which reads only text.
+        type_ = sa.JSON() if name.upper() == "JSONB" else reflected_type(self._dialect, name)
+        return ColumnType.of(self._dialect, name, type_)
+
+    def _must_stay_text(self, column: Column) -> bool:
+        """Whether the table checks `json_valid(column)`, which is false for binary JSONB."""
+        if self._stored is None or column.source is None:
+            return False
+        clauses = [*column.find("CHECK"), *self._stored.constraints]
+        call = rf"json_valid\s*\(\W*{re.escape(column.source)}\W*?\)"
+        return any(re.search(call, clause.text, re.IGNORECASE) for clause in clauses)
 
     def converts(self, column: Column) -> bool:
         """Whether the values of a column have to be copied, even if its declaration stays."""
@@ -152,6 +174,8 @@ class Conversions:
             for step in steps:
                 if step.using is not None:
                     value = _in_row(step.using, old, renames)
+                if step.decodes_using:
+                    value = sql.let(sql.JSON_OF_JSONB, v=value)
                 check = _StepCheck(self._dialect, catalog, old.name, added.name, step, value)
                 value = check.converted()
                 if step is steps[-1] and column is table.rowid_column:

@@ -106,6 +106,8 @@ def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) 
     if after.writes_jsonb:
         if old is None:
             return sql.JSONB
+        if old is Kind.JSON:
+            return sql.JSONB_OF_DOCUMENT
         return sql.let(sql.JSONB_OF_JSON, v=_BY_PAIR.get((old, new), sql.TEXT))
     if before and before.may_have_jsonb and new is Kind.JSON:
         return sql.AFFINITY[affinity(after.declared)]  # for the text that `decoded` gives

@@ -118,6 +118,10 @@ JSONB_OF_JSON = "CASE WHEN json_valid(v) THEN jsonb(v) END"
 _IS_JSONB = "typeof(v) = 'blob' AND json_valid(v, 8)"
 #: For the result of an expression, which may be JSONB already.
 JSONB = f"CASE WHEN {_IS_JSONB} THEN v ELSE {let(JSONB_OF_JSON, v=TEXT)} END"
+#: For a JSON column, which may have JSONB or JSON5 already.
+JSONB_OF_DOCUMENT = (
+    f"coalesce({JSONB}, CASE WHEN json_valid(v, 2) AND NOT instr(v, 'NaN') THEN jsonb(v) END)"
+)
 #: A column that is declared JSONB may also have text: PostgreSQL's type of that name stores it.
 JSON_OF_JSONB = f"CASE WHEN {_IS_JSONB} THEN json(v) ELSE v END"
 #: What a string or a null of JSON stands for. Here, NULL is no failure.

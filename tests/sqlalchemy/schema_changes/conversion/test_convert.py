@@ -628,3 +628,49 @@ def test_jsonb_is_converted_if_only_an_argument_of_the_batch_changes_its_type(si
     site.script("CREATE TABLE t (c JSONB); INSERT INTO t VALUES (jsonb('[1]'))")
     site.batch(recreate="always", reflect_args=[sa.Column("c", sa.JSON)])
     assert read(site, sa.JSON) == [[1]]
+
+
+@pytest.mark.parametrize(
+    ("existing", "form"),
+    [
+        (None, "text"),
+        (postgresql.JSONB, "text"),
+        pytest.param(getattr(sqlite, "JSONB", None), "blob", marks=NEEDS_JSONB),
+    ],
+)
+def test_expression_gives_binary_only_if_the_revision_names_sqlites_jsonb(site, existing, form):
+    site.script("CREATE TABLE t (c JSONB); INSERT INTO t VALUES (json_object('a', 1))")
+    alter(site, None, existing_type=existing, dqlite_using="json_set(c, '$.b', 2)")
+    assert site.rows("SELECT typeof(c), json(c) FROM t") == [(form, '{"a":1,"b":2}')]
+
+
+@pytest.mark.parametrize(("kind", "value"), [(sa.Text, "456"), (sa.JSON, 456), (sa.Integer, 456)])
+def test_jsonb_that_an_expression_gives_is_converted(site, kind, value):
+    site.script("CREATE TABLE t (c JSONB); INSERT INTO t VALUES (jsonb('456'))")
+    alter(site, kind, dqlite_using="coalesce(c, '{}')")
+    assert read(site, kind) == [value]
+
+
+@NEEDS_JSONB
+@pytest.mark.parametrize(
+    ("check", "value"),
+    [
+        ("", "jsonb('{\"a\": 1}')"),
+        ("", "'{a: 1}'"),
+        ("CHECK (json_valid(c))", "'{\"a\": 1}'"),
+        (', CHECK (JSON_VALID("c"))', "'{\"a\": 1}'"),
+    ],
+)
+def test_json_column_with_any_form_of_document_becomes_jsonb(site, check, value):
+    site.script(f"CREATE TABLE t (c JSON {check}); INSERT INTO t VALUES ({value})")
+    alter(site, sqlite.JSONB)
+    assert read(site, sqlite.JSONB) == [{"a": 1}]
+
+
+@NEEDS_JSONB
+def test_postgresqls_jsonb_stays_without_a_copy(site):
+    fill(site, postgresql.JSONB, {"a": 1})
+    page = "SELECT rootpage FROM sqlite_master WHERE name = 't'"
+    before = site.rows(page)
+    alter(site, postgresql.JSONB, existing_type=postgresql.JSONB)
+    assert site.rows(page) == before
