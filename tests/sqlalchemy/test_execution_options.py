@@ -132,3 +132,36 @@ def test_read_only_leaves_the_programs_own_query_only_as_it_was(engine, make_eng
         assert connection.exec_driver_sql("PRAGMA query_only").scalar() == 1
     with reader.connect() as connection:
         assert connection.exec_driver_sql("PRAGMA query_only").scalar() == is_on
+
+
+def test_copy_of_an_engine_gets_later_options_of_the_original(db):
+    original = db.execution_options()
+    copy = original.execution_options(logging_token="copy")
+    original.update_execution_options(isolation_level="AUTOCOMMIT", dqlite_begin="immediate")
+    with copy.connect() as connection:
+        assert connection.get_isolation_level() == "AUTOCOMMIT"
+
+
+def test_autocommit_survives_a_reconnect(engine):
+    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+        connection.invalidate()
+        connection.execute(WRITE)
+    with engine.connect() as connection:
+        assert connection.scalar(READ) == 1
+        assert connection.get_isolation_level() == "SERIALIZABLE"
+
+
+@pytest.mark.skipif(not HAS_SESSION_OPTIONS, reason="new in 2.1")
+def test_connection_of_a_session_overrides_its_options(engine, own_log):
+    options = {"dqlite_read_only": True, "dqlite_begin": "concurrent"}
+    with Session(engine, execution_options=options) as session:
+        session.connection(execution_options=DEFAULTS)
+        session.execute(WRITE)
+        assert session.scalar(READ) == 1
+    assert "no effect" not in own_log.text
+
+
+def test_warning_for_a_first_statement_says_that_begin_was_sent(engine, own_log):
+    with engine.execution_options(dqlite_begin="immediate").begin() as connection:
+        connection.execute(WRITE.execution_options(dqlite_exactly_once=True))
+    assert "BEGIN was sent before it" in own_log.text
