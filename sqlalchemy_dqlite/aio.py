@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, ContextDecorator, suppress
 from functools import partial
 from inspect import ismethod
@@ -34,7 +34,57 @@ if TYPE_CHECKING:
     from dqlite_dbapi.core.rows import Parameters
 
 
-class AdaptedCursor(AsyncAdapt_dbapi_cursor):
+class _Computed:
+    """The result of a call that has already run.
+
+    Blocking code may use it as it is, or pass it to `await_only`, which gives the plain value.
+    """
+
+    def __await__(self) -> Generator[None, None, object]:
+        yield from ()
+        return self._plain()
+
+    def _plain(self) -> object:
+        raise NotImplementedError
+
+
+class _ComputedNone(_Computed):
+    def __bool__(self) -> bool:
+        return False
+
+    def _plain(self) -> None:
+        return None
+
+
+class _ComputedInt(_Computed, int):
+    def _plain(self) -> int:
+        return int(self)
+
+
+class _ComputedBool(_Computed, int):  # `bool` allows no subclasses
+    def __repr__(self) -> str:
+        return repr(bool(self))
+
+    def _plain(self) -> bool:
+        return bool(self)
+
+
+class _ComputedList(_Computed, list[object]):
+    def _plain(self) -> list[object]:
+        return list(self)
+
+
+_NONE = _ComputedNone()
+#: For each plain type that the driver's coroutines return, a function that makes it awaitable.
+_COMPUTED: dict[type, Callable[[Any], _Computed]] = {
+    type(None): lambda _: _NONE,
+    bool: _ComputedBool,
+    int: _ComputedInt,
+    list: _ComputedList,
+}
+
+
+class AdaptedCursor(_Computed, AsyncAdapt_dbapi_cursor):
     """Lets SQLAlchemy use a cursor of the asyncio driver like a blocking one.
 
     It fetches all rows when it executes a statement.
@@ -54,8 +104,12 @@ class AdaptedCursor(AsyncAdapt_dbapi_cursor):
 
     @property
     def connection(self) -> Any:
-        """The adapted connection that made this cursor (PEP 249)."""
-        return self._adapt_connection
+        """The connection that made this cursor (PEP 249); in asyncio code, the driver's."""
+        return self._adapt_connection if in_greenlet() else self._connection
+
+    def _plain(self) -> object:
+        # After a query, the driver's cursor would seem empty: this one has taken its rows.
+        return self if self.description else self._cursor
 
     def execute(self, operation: str, parameters: Parameters | None = (), **options: Any) -> Any:
         """Run a statement and return this cursor; the options are the driver's."""
@@ -119,16 +173,28 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
     def isolation_level(self, level: str | None) -> None:
         await_(self._connection.set_isolation_level(level))
 
-    def create_function(self, *args: Any, **options: Any) -> None:
+    def commit(self) -> Any:
+        """Commit."""
+        super().commit()
+        return _NONE
+
+    def rollback(self) -> Any:
+        """Roll back."""
+        super().rollback()
+        return _NONE
+
+    def create_function(self, *args: Any, **options: Any) -> Any:
         """Check that the members have an SQL function; see the driver's `create_function`."""
         await_(self._connection.create_function(*args, **options))
+        return _NONE
 
     create_aggregate = create_function
     create_window_function = create_function
 
-    def create_collation(self, name: str, compare: object) -> None:
+    def create_collation(self, name: str, compare: object) -> Any:
         """Check that the members have a collation; see the driver's `create_collation`."""
         await_(self._connection.create_collation(name, compare))
+        return _NONE
 
     def terminate(self) -> None:
         """Close the socket at once.
@@ -144,6 +210,18 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
         value = getattr(self._connection, name)
         return partial(self._call, value) if ismethod(value) else value
 
+    def __setattr__(self, name: str, value: object) -> None:
+        """Set the driver's attributes, such as `text_factory`, on the driver."""
+        is_own = name.startswith("_") or hasattr(type(self), name)
+        if (
+            is_own
+            or not hasattr(self._connection, name)
+            or ismethod(getattr(self._connection, name))
+        ):
+            super().__setattr__(name, value)
+        else:
+            setattr(self._connection, name, value)
+
     def _call(self, method: Callable[..., object], /, *arguments: Any, **options: Any) -> Any:
         """Call a method of the driver, and give blocking code what the blocking driver would.
 
@@ -155,6 +233,8 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
 
         if isinstance(result, Awaitable):
             result = await_(result)
+            if computed := _COMPUTED.get(type(result)):
+                return computed(result)
         if result is self._connection:
             return self
         if isinstance(result, dqlite_dbapi.aio.AsyncCursor):  # of a script or executemany
@@ -175,6 +255,12 @@ class _AdaptedBlock(ContextDecorator):
 
     def __exit__(self, *error: Any) -> bool | None:
         return await_(self._block.__aexit__(*error))
+
+    async def __aenter__(self) -> Any:
+        return await self._block.__aenter__()
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return await self._block.__aexit__(*error)
 
 
 def _iterate(items: AsyncIterator[object]) -> Iterator[object]:

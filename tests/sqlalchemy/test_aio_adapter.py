@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing
 
 import pytest
@@ -57,8 +57,9 @@ def methods_of(*objects):
 
 def assert_blocking(value, name):
     driver_objects = (dqlite_dbapi.aio.AsyncConnection, dqlite_dbapi.aio.AsyncCursor)
-    kinds = (Awaitable, AsyncIterator, AbstractAsyncContextManager, *driver_objects)
-    assert not isinstance(value, kinds), name
+    assert not isinstance(value, (Coroutine, AsyncIterator, *driver_objects)), name
+    if isinstance(value, AbstractAsyncContextManager):
+        assert isinstance(value, AbstractContextManager), name
 
 
 @ASYNCIO_ONLY
@@ -141,3 +142,33 @@ def test_blocking_lock_call_in_asyncio_code_fails(db):
 
     with db.connect() as connection, pytest.raises(sa.exc.MissingGreenlet):
         await_only(lock(connection))
+
+
+@ASYNCIO_ONLY
+def test_blocking_code_may_also_await_a_result(items):
+    async def write_in(block, cursor):
+        async with block:
+            await cursor.connection.execute(INSERT, (5,))
+
+    with closing(items.raw_connection()) as raw:
+        await_only(await_only(raw.executescript("INSERT INTO t VALUES (1)")).close())
+        assert await_only(raw.execute_batch([(INSERT, (2,))])) == [(1, 2)]
+        assert await_only(raw.acquire_lock("job")) is True
+        assert await_only(raw.release_lock("job")) is None
+        assert type(await_only(raw.wait_for_change())) is int
+        raw.run_async(lambda _: raw.executemany(INSERT, [(3,)]))
+        cursor = raw.cursor()
+        await_only(cursor.connection.execute(INSERT, (4,)))
+        await_only(cursor.connection.commit())
+        await_only(write_in(raw.transaction(), cursor))
+    assert stored(items) == [1, 2, 3, 4, 5]
+
+
+def test_attributes_are_set_on_the_driver(db):
+    with closing(db.raw_connection()) as raw:
+        raw.cursor().connection.text_factory = bytes
+        raw.dbapi_connection.row_factory = lambda _cursor, row: list(row)
+        raw.dbapi_connection.timeout = 7
+        assert raw.execute("SELECT 'a'").fetchall() == [[b"a"]]
+        assert raw.driver_connection.timeout == 7
+        raw.invalidate()
