@@ -22,7 +22,9 @@ void add_to_window(unsigned i, size_t size)
 static bool is_window_full(struct raft *r, unsigned i)
 {
 	struct follower *follower = follower_at(i);
-	if (progressState(r, i) != PROGRESS__PIPELINE || progressMatchIndex(r, i) >= follower->window_start) {
+	/* After a failed send, a late answer can resume the pipeline at once, at an entry before the window. */
+	bool has_restarted = progressState(r, i) != PROGRESS__PIPELINE || progressNextIndex(r, i) <= follower->window_start;
+	if (has_restarted || progressMatchIndex(r, i) >= follower->window_start) {
 		follower->window_start = progressNextIndex(r, i) - 1;
 		follower->window_bytes = 0;
 	}
