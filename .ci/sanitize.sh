@@ -46,6 +46,7 @@ status=0
 unfit='build or only_one_member_ends or without_memory_for_the_rest or kept or do_not_each_keep or does_not_load_the_log'
 unfit="$unfit or counts_the_stacks or leave_the_member_a_reserve or abandoned_transaction_comes_back"
 unfit="$unfit or (says_what_it_lacks and memory) or read_a_large_schema or no_old_memory or allocator_fills or valgrind or realloc_fails"
+unfit="$unfit or memory_is_limited_while or disk_has_stalled"
 
 # shellcheck disable=SC2086
 if [ "${SANITIZER:-address}" = address ]; then
