@@ -14,7 +14,7 @@ from sqlalchemy import PoolProxiedConnection, engine
 
 from dqlite_dbapi import Error
 
-from .execution_options import CHARACTERISTICS
+from .execution_options import TRANSACTION_OPTIONS
 from .pool_return import needs_rollback
 
 
@@ -108,7 +108,10 @@ class Connection(engine.Connection):
         """Reconnect after a disconnect. SQLAlchemy would not set the execution options again."""
         connection = super()._revalidate_connection()
         options = self.get_execution_options()
-        ours = {name: options[name] for name in CHARACTERISTICS if name in options}
+        ours = {name: options[name] for name in TRANSACTION_OPTIONS if name in options}
+        # SQLAlchemy means to reset the isolation level. Without AUTOCOMMIT, writes would be lost.
+        if options.get("isolation_level") == "AUTOCOMMIT":
+            ours["isolation_level"] = "AUTOCOMMIT"
         self.dialect.set_connection_execution_options(self, ours)
         return connection
 
