@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -92,8 +92,11 @@ def test_listener_for_sqlite_vec_works_if_the_members_have_it(create, url_for, s
 
     def distance(members):
         engine = create(url_for(members.addresses, scheme), poolclass=sa.NullPool)
-        sa.event.listen(engine, "connect", load)
-        with engine.connect() as connection:
+        with ExitStack() as stack:
+            # SQLAlchemy 2.0.45 leaves a connection open if a listener for `connect` raises.
+            sa.event.listen(engine, "connect", lambda raw, _record: stack.callback(raw.close))
+            sa.event.listen(engine, "connect", load)
+            connection = stack.enter_context(engine.connect())
             return connection.exec_driver_sql("SELECT vec_distance_l2('[0,0]', '[3,4]')").scalar()
 
     with pytest.raises(sa.exc.NotSupportedError, match="--extension"):
