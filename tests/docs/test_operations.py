@@ -165,7 +165,8 @@ def test_documented_nightly_backup_can_be_restored(
     unit = dict(
         re.findall(r"^(ExecStart|Environment(?==')).(.*)", shown("backup", "[Timer]"), re.M)
     )
-    script = f"env {unit['Environment']} {unit['ExecStart']}\nmv ./*.db Mon.db\n"
+    script = f"env {unit['Environment']} {unit['ExecStart']}\n"
+    script += "[ -e Mon.db ] || mv ./*.db Mon.db\n"
     script += shown("recovery", "Mon.db").replace("9001/books", f"9001/{database}_again")
     changes = {"/opt/books/bin/": "", "/var/lib/books-backup": ".", "/books?": f"/{database}?"}
     for old, new in (NAMES | changes | {"$$": "$", "%%": "%"}).items():
