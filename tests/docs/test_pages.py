@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [
     ROOT / "README.md",
     ROOT / "benchmarks" / "README.md",
+    ROOT / "native" / "queues.md",
     *sorted((ROOT / "docs").rglob("*.md")),
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
