@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import Protocol
+from typing import Any, Protocol
 
 from sqlalchemy import PoolProxiedConnection, engine
 
@@ -16,6 +16,7 @@ from dqlite_dbapi import Error
 
 from .execution_options import TRANSACTION_OPTIONS
 from .pool_return import needs_rollback
+from .table_checks import checking_at_once
 
 
 class Migration(Protocol):
@@ -114,6 +115,9 @@ class Connection(engine.Connection):
             ours["isolation_level"] = "AUTOCOMMIT"
         self.dialect.set_connection_execution_options(self, ours)
         return connection
+
+    def _run_ddl_visitor(self, visitorcallable: Any, element: Any, **kwargs: Any) -> None:
+        super()._run_ddl_visitor(checking_at_once(visitorcallable, element), element, **kwargs)
 
     def _autobegin(self) -> None:
         super()._autobegin()

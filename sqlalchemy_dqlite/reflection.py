@@ -7,10 +7,8 @@ form in which `ALTER TABLE ADD COLUMN` can add one.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
 from dqlite_dbapi.sql import quoted, single_tokens
@@ -18,26 +16,15 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
+from .bulk_reflection import BulkReflection
+
 if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ReflectedColumn
 
-_MAX_SCANS = 20  #: scans of sqlite_master, after which its rowids are cached
-_CACHE_KEY = "dqlite rows of sqlite_master"  #: key in `Connection.info`
-_ALL_ROWS = "SELECT name, rowid FROM main.sqlite_master WHERE type IN ('table', 'view')"
-_BY_ROW = (
-    "SELECT sql FROM main.sqlite_master WHERE rowid = ? AND name = ? AND type IN ('table', 'view')"
-)
+_IS_VIRTUAL = "type = 'table' AND ifnull(rootpage, 0) = 0"
 
 
-@dataclass
-class _RowidCache:
-    """The rowids of tables in sqlite_master, and the number of scans since they were read."""
-
-    rowids: dict[str, int] = field(default_factory=dict)
-    scans: int = 0
-
-
-class DqliteReflection(SQLiteDialect):
+class DqliteReflection(BulkReflection):
     """Completes SQLAlchemy's reflection from the stored definition of a table."""
 
     @reflection.cache
@@ -92,27 +79,6 @@ class DqliteReflection(SQLiteDialect):
                 existing["name"] = clause.name
         return keys
 
-    @reflection.cache
-    def _get_table_sql(
-        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
-    ) -> Any:
-        """Return the stored definition of a table.
-
-        sqlite_master has no index, so SQLAlchemy's query reads all of it for each table. When many
-        tables are reflected, their rows are looked up by rowid instead. The text is never cached.
-        """
-        if schema is None or schema == "main":
-            cache = connection.info.setdefault(_CACHE_KEY, _RowidCache())
-            if cache.scans >= _MAX_SCANS:
-                cache.rowids = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
-                cache.scans = 0
-            if (rowid := cache.rowids.get(table_name)) is not None:
-                sql = connection.exec_driver_sql(_BY_ROW, (rowid, table_name)).scalar()
-                if sql is not None:
-                    return sql
-            cache.scans += 1
-        return super()._get_table_sql(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
-
     def _clauses(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
     ) -> list[tuple[Clause, Column | None]]:
@@ -127,7 +93,12 @@ class DqliteReflection(SQLiteDialect):
 def table_kinds(connection: Connection, schema: str | None) -> TableKinds:
     """Return the virtual tables of a schema, and their shadow tables."""
     prefix = quoted(schema or "main")
-    query = f"SELECT name, sql FROM {prefix}.sqlite_master WHERE type = 'table'"  # noqa: S608
+    master = f"{prefix}.sqlite_master"
+    # Of other tables only the names matter, and only if they could be shadow tables.
+    query = (
+        f"SELECT name, CASE WHEN {_IS_VIRTUAL} THEN sql ELSE '' END FROM {master}"  # noqa: S608
+        f" WHERE type = 'table' AND EXISTS (SELECT 1 FROM {master} WHERE {_IS_VIRTUAL})"
+    )
     tables = [(name, sql) for name, sql in connection.exec_driver_sql(query)]
     return TableKinds.of(tables, lambda: connection.exec_driver_sql(f"PRAGMA {prefix}.table_list"))
 

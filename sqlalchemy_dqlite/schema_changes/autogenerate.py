@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, MutableMapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import (
@@ -68,12 +69,21 @@ def _register_renderer() -> None:
         return lines
 
 
+def _foreign_keys(change: MigrateOperation) -> list[CreateForeignKeyOp]:
+    """Return the foreign keys that the operations on one table add or drop."""
+    operations = change.ops if isinstance(change, ModifyTableOps) else ()
+    keys = (reverse_of(each) or each for each in operations)
+    return [key for key in keys if isinstance(key, CreateForeignKeyOp)]
+
+
 class AutogenerateImpl(SQLiteImpl):
     """The part of Alembic's SQLite support that compares models with a database."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._kinds: dict[str | None, TableKinds] = {}
+        #: For the tables that a comparison has reflected; the next one reflects new ones.
+        self._catalogs: MutableMapping[Table, Catalog] = WeakKeyDictionary()
         self._unique_names: set[str] = set()  # given to constraints that are stored without one
 
         options = self.context_opts
@@ -140,24 +150,53 @@ class AutogenerateImpl(SQLiteImpl):
             return catalog
         return Catalog(None, self._exec, schema)
 
+    def _catalog_of(self, table: Table) -> Catalog:
+        """The schema of a reflected table, read for all tables that were reflected with it."""
+        if table not in self._catalogs:
+            tables = {
+                each for each in table.metadata.tables.values() if each.schema == table.schema
+            }
+            tables.add(table)
+            catalog = self._catalog(table.schema)
+            catalog.prefetch([each.name for each in tables])
+            self._catalogs.update(dict.fromkeys(tables, catalog))
+        return self._catalogs[table]
+
+    def _catalogs_for(self, changes: Iterable[MigrateOperation]) -> dict[str | None, Catalog]:
+        """The schemas in which foreign keys change, read for all tables of those keys."""
+        tables = defaultdict(set)
+        for change in changes:
+            for key in _foreign_keys(change):
+                tables[key.kw.get("source_schema")].add(key.source_table)
+
+        catalogs = {schema: self._catalog(schema) for schema in tables}
+        for schema, catalog in catalogs.items():
+            catalog.prefetch(tables[schema])
+        return catalogs
+
     def _with_constraint_names(self, user_hook: Callable[..., Any] | None) -> Callable[..., None]:
         """Wrap the user's `process_revision_directives`, so that each key has a name."""
 
         def process(
             context: MigrationContext, revision: object, scripts: list[MigrationScript]
         ) -> None:
-            group: OpContainer
             for script in scripts:
-                for group in script.upgrade_ops_list:
-                    group.ops = [self._name_keys(change, is_upgrade=True) for change in group.ops]
-                for group in script.downgrade_ops_list:
-                    group.ops = [self._name_keys(change, is_upgrade=False) for change in group.ops]
+                for upgrade in script.upgrade_ops_list:
+                    self._name_all_keys(upgrade, is_upgrade=True)
+                for downgrade in script.downgrade_ops_list:
+                    self._name_all_keys(downgrade, is_upgrade=False)
             if user_hook is not None:
                 user_hook(context, revision, scripts)
 
         return process
 
-    def _name_keys(self, change: MigrateOperation, *, is_upgrade: bool) -> MigrateOperation:
+    def _name_all_keys(self, group: OpContainer, *, is_upgrade: bool) -> None:
+        catalogs = self._catalogs_for(group.ops)
+        group.ops = [self._name_keys(each, catalogs, is_upgrade=is_upgrade) for each in group.ops]
+
+    def _name_keys(
+        self, change: MigrateOperation, catalogs: Mapping[str | None, Catalog], *, is_upgrade: bool
+    ) -> MigrateOperation:
         """Name the keys that the operations on one table add or drop.
 
         An upgrade that drops a key without a stored name gets the convention that gives it one.
@@ -167,7 +206,7 @@ class AutogenerateImpl(SQLiteImpl):
         pairs: list[tuple[Any, MigrateOperation]] = [
             (each, reverse_of(each) or each) for each in change.ops
         ]
-        parents = self._parents([key for _, key in pairs if isinstance(key, CreateForeignKeyOp)])
+        parents = self._parents(_foreign_keys(change), catalogs)
         has_parent = any(len(tables) > 1 for tables in parents.values())
 
         drops_unnamed = False
@@ -183,14 +222,16 @@ class AutogenerateImpl(SQLiteImpl):
                 operation.constraint_name = default_name("UNIQUE", key.table_name, key.columns)
         return _BatchWithConvention(change, has_parent) if is_upgrade and drops_unnamed else change
 
-    def _parents(self, keys: Sequence[CreateForeignKeyOp]) -> dict[tuple[str, ...], set[str]]:
+    def _parents(
+        self, keys: Sequence[CreateForeignKeyOp], catalogs: Mapping[str | None, Catalog]
+    ) -> dict[tuple[str, ...], set[str]]:
         """For each list of columns of one table, the tables that it refers to, now or by `keys`."""
         parents = defaultdict(set)
         for key in keys:
             parents[tuple(map(fold, key.local_cols))].add(fold(key.referent_table))
         if keys:
             key = keys[0]
-            table = self._catalog(key.kw.get("source_schema")).definition(key.source_table)
+            table = catalogs[key.kw.get("source_schema")].definition(key.source_table)
             if table:
                 for clause, column in table.clauses("FOREIGN"):
                     parents[tuple(map(fold, columns_of(clause, column)))].add(
@@ -217,7 +258,7 @@ class AutogenerateImpl(SQLiteImpl):
             return False
 
         table: Table | None = inspector_column.table
-        stored = None if table is None else self._catalog(table.schema).definition(table.name)
+        stored = None if table is None else self._catalog_of(table).definition(table.name)
         column = stored.column(inspector_column.name) if stored else None
         if column is None:
             return True

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -76,13 +76,22 @@ class Catalog:
     def objects(self, *kinds: str, table: str | None = None) -> list[SchemaRow]:
         """Return the objects of some kinds, or those of one table, in the order of creation."""
         if table not in self._cache:
-            where = "sql IS NOT NULL"
-            if table is not None:
-                where += f" AND tbl_name = {literal(table)} COLLATE NOCASE"
-            query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
-            rows = self.rows(f"{query} WHERE {where} ORDER BY rowid")
-            self._cache[table] = [SchemaRow(*row) for row in rows]
+            self._cache[table] = self._read(None if table is None else [table])
         return [entry for entry in self._cache[table] if entry.kind in kinds]
+
+    def prefetch(self, tables: Collection[str]) -> None:
+        """Read the objects of these tables with one query."""
+        found: dict[str, list[SchemaRow]] = {}
+        for entry in self._read(tables):
+            found.setdefault(fold(entry.table), []).append(entry)
+        self._cache.update((table, found.get(fold(table), [])) for table in tables)
+
+    def _read(self, tables: Collection[str] | None) -> list[SchemaRow]:
+        where = "sql IS NOT NULL"
+        if tables is not None:
+            where += f" AND tbl_name COLLATE NOCASE IN ({', '.join(map(literal, tables))})"
+        query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
+        return [SchemaRow(*row) for row in self.rows(f"{query} WHERE {where} ORDER BY rowid")]
 
     def definition(self, table: str) -> Definition | None:
         """Return the stored definition of a table, or None if it is missing or virtual."""

@@ -241,8 +241,7 @@ def test_two_inline_keys_to_one_parent_keep_their_own_options(db):
     assert options == {"a": {"ondelete": "CASCADE"}, "b": {"deferrable": False}}
 
 
-def test_tables_of_one_name_in_two_schemas_keep_their_own_definitions(db, monkeypatch):
-    monkeypatch.setattr("sqlalchemy_dqlite.reflection._MAX_SCANS", 0)  # as with many tables
+def test_tables_of_one_name_in_two_schemas_keep_their_own_definitions(db):
     with db.begin() as connection:
         connection.exec_driver_sql("ATTACH '' AS other")
         connection.exec_driver_sql("CREATE TABLE t (a CHECK (a > 1))")
@@ -253,17 +252,16 @@ def test_tables_of_one_name_in_two_schemas_keep_their_own_definitions(db, monkey
 
 
 def test_many_tables_take_few_scans_of_the_schema(db):
-    """And what the connection remembers for that is never taken for the definition."""
     sent = []
     with db.begin() as connection:
         for number in range(60):
             connection.exec_driver_sql(f"CREATE TABLE t{number} (a CHECK (a > {number}))")
         sa.event.listen(connection, "before_cursor_execute", lambda *args: sent.append(args[2]))
         sa.MetaData().reflect(connection)
-        assert sum("sqlite_master" in sql and "rowid = ?" not in sql for sql in sent) < 30
+        assert sum("sqlite_master" in sql for sql in sent) < 30
         connection.exec_driver_sql("DROP TABLE t58")
         connection.exec_driver_sql("DROP TABLE t59")
-        connection.exec_driver_sql("CREATE TABLE t59 (a CHECK (a < 0))")  # in the row of t58
+        connection.exec_driver_sql("CREATE TABLE t59 (a CHECK (a < 0))")
         inspector = sa.inspect(connection)
         assert inspector.get_check_constraints("t59")[0]["sqltext"] == "a < 0"
         assert inspector.get_check_constraints("t7")[0]["sqltext"] == "a > 7"
