@@ -81,6 +81,59 @@ def test_batch_in_a_transaction_is_a_savepoint(db, stored):
 
 
 @pytest.mark.parametrize(
+    ("begin", "failing"),
+    [("", 1), ("", 126), ("", 127), ("BEGIN", 1), ("BEGIN", 2), ("BEGIN", 128), ("BEGIN", 300)],
+)
+def test_long_batch_names_the_failed_statement_and_is_undone(db, stored, begin, failing):
+    values = list(range(100, 400))
+    before = db.total_changes
+    if begin:
+        db.execute(begin)
+    with pytest.raises(IntegrityError) as caught:
+        db.execute_batch(inserts(*values[: failing - 1], 13, *values[failing:]))
+    assert caught.value.hint == f"statement {failing} of the batch"
+    assert (db.in_transaction, db.total_changes - before) == (bool(begin), failing - 1)
+
+    assert db.execute_batch(inserts(*values)) == [(1, n + 1) for n in range(len(values))]
+    db.commit()
+    assert stored() == values
+
+
+def test_bad_value_in_a_later_group_is_named_with_its_statement(db, stored):
+    with pytest.raises(DataError, match="statement 201 of the batch"):
+        db.execute_batch(inserts(*range(100, 300), 1 << 70, 1))
+    assert stored() == []
+
+
+def test_cancel_between_two_groups_ends_the_batch(db, stored, single, database):
+    blocking = dqlite_dbapi.connect(single.addresses, database)
+    blocking.register_adapter(date, lambda _: blocking.cancel())
+    with closing(blocking), pytest.raises(Interrupted):
+        blocking.execute_batch(inserts(*range(100, 300), date(2026, 3, 14), 1))
+    assert stored() == []
+
+
+@pytest.mark.parametrize("mishap", ["request", "answer"])
+def test_lost_group_loses_the_whole_batch(db, stored, driver_connect, proxy, mishap):
+    with closing(driver_connect([proxy.address], db.options.database)) as proxied:
+        proxy.trigger, proxy.mishaps = b"in the second group", [mishap]
+        with pytest.raises(dqlite_dbapi.ConnectionLost) as caught:
+            proxied.execute_batch(inserts(*range(100, 300), "in the second group"))
+    assert (caught.value.is_ambiguous, stored()) == (False, [])
+
+
+def test_wait_for_the_lock_repeats_no_write_to_a_temporary_table(db, connect):
+    waiter = connect(busy_timeout=0.05)
+    waiter.executescript("CREATE TEMP TABLE own (v)")
+    before = waiter.total_changes
+    db.execute(INSERT, [1])
+    waiter.execute("BEGIN")
+    with pytest.raises(dqlite_dbapi.Busy):
+        waiter.execute_batch([*[("INSERT INTO own VALUES (1)", ())] * 2, *inserts(2)])
+    assert waiter.total_changes - before <= 2
+
+
+@pytest.mark.parametrize(
     "pair",
     [
         *((sql, ()) for sql in ("SELECT 1", "COMMIT", "DROP TABLE t", "EXPLAIN DELETE FROM t", "")),
@@ -153,7 +206,7 @@ def test_cancelled_batch_stores_nothing(db, stored, single):
 
 
 def test_block_is_one_call_for_other_tasks_and_for_cancel(db, stored, single, database):
-    long_batch = inserts(*range(100, 20_000))
+    long_batch = [*inserts(*range(100, 1000)), (SLOW, [1 << 60])]
 
     async def main():
         shared = await dqlite_dbapi.aio.connect(single.addresses, database, autocommit=True)
@@ -247,7 +300,7 @@ def all_rows(db):
     ("seed", "steps"),
     [*((seed, 10) for seed in range(5)), pytest.param(5, 2_000_000, marks=pytest.mark.slow)],
 )
-def test_request_block_and_file_agree(single, database, tmp_path, seed, steps):
+def test_request_block_and_file_agree(single, database, tmp_path, monkeypatch, seed, steps):
     rng = random.Random(seed)
     batches = [[random_write(rng) for _ in range(rng.randint(1, 5))] for _ in range(60)]
     batches.append([*inserts("first"), *[(SLOW, [steps])] * 3, *inserts("last")])
@@ -257,14 +310,17 @@ def test_request_block_and_file_agree(single, database, tmp_path, seed, steps):
 
     with (
         connect(database) as request,
+        connect(f"{database}_each") as one_by_one,
         connect(f"{database}_block", transaction_timeout=100) as block,
         closing(sqlite3.connect(tmp_path / "file.db")) as file,
     ):
         file.executescript("PRAGMA foreign_keys = 1; PRAGMA synchronous = 0")
-        for each in (request, block, file):
+        for each in (request, block, one_by_one, file):
             each.executescript(f"{SCHEMA} INSERT INTO t VALUES (1, 7)")
 
         for writes in batches:
             expected = on_file(file, writes)
-            assert by_request(request, writes) == by_request(block, writes) == expected, writes
-            assert all_rows(request) == all_rows(block) == all_rows(file), writes
+            for each in (request, block, one_by_one):
+                monkeypatch.setattr(Session, "has_batch", each is not one_by_one)
+                assert by_request(each, writes) == expected, writes
+                assert all_rows(each) == all_rows(file), writes

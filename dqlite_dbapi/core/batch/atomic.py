@@ -1,6 +1,7 @@
 """Sends the statements of `execute_batch` as one request, which commits them (protocol.md, 2.6).
 
-The request covers only the usual case. In any other, the connection runs a `transaction()` block.
+The request covers only the usual case. In any other, the connection runs a `transaction()` block,
+which uses the same request for groups of statements.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Any, NamedTuple, cast
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import Parameters
+from dqlite_dbapi.core.transaction import begins_with_lock
 from dqlite_dbapi.errors import (
     STATEMENT_ENDED,
     Busy,
@@ -27,7 +29,7 @@ from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.types import Adapters
 from dqlite_dbapi.wire.constants import LARGE_REQUEST, MAX_BATCH_STATEMENTS
 from dqlite_dbapi.wire.requests import encode_batch
-from dqlite_dbapi.wire.responses import Result, decode_batch
+from dqlite_dbapi.wire.responses import Progress, Result, decode_batch
 
 #: A statement, and its values in the order of its slots.
 Write = tuple[Statement, Sequence[object]]
@@ -94,12 +96,37 @@ def _name_statement(error: Error, index: int) -> None:
     error.hint = f"{place}; {error.hint}" if error.hint else place
 
 
-def run_each(executor: Executor, writes: Sequence[Write]) -> Flow[list[BatchResult]]:
-    """Run the statements one by one: the body of the block."""
+def run_in_block(executor: Executor, writes: Sequence[Write]) -> Flow[list[BatchResult]]:
+    """Run the statements in groups, as the body of the block."""
+    results: list[BatchResult] = []
+    while (start := len(results)) < len(writes):
+        # Without the write lock, a single statement goes first and takes it.
+        size = MAX_BATCH_STATEMENTS if _keeps_write_lock(executor) else 1
+        group = writes[start : start + size]
+        done = (yield from _GroupRequest(executor, group, start).run()) if size > 1 else None
+        results += done or (yield from _run_each(executor, group, start))
+    return results
+
+
+def _keeps_write_lock(executor: Executor) -> bool:
+    """Whether no write can fail with `Busy`, after which a group would be sent again as a whole."""
+    transaction = executor.transaction
+    if executor.has_temp_schema:  # a write to a temporary table has not taken the lock
+        return transaction.opening is not None and begins_with_lock(transaction.opening)
+    return transaction.has_write_lock
+
+
+def _raise_if_cancelled(executor: Executor) -> None:
+    """Notice a `cancel()` that came too late to end the request before."""
+    if executor.is_cancelled:
+        raise Interrupted("the call was cancelled", code=STATEMENT_ENDED)
+
+
+def _run_each(executor: Executor, writes: Sequence[Write], start: int) -> Flow[list[BatchResult]]:
+    """Run statements one by one; `start` is the index of the first in its batch."""
     results = []
-    for index, write in enumerate(writes):
-        if executor.is_cancelled:  # too late for the statement before
-            raise Interrupted("the call was cancelled", code=STATEMENT_ENDED)
+    for index, write in enumerate(writes, start):
+        _raise_if_cancelled(executor)
         try:
             reply = yield from executor.perform(*write)
         except Error as error:
@@ -117,10 +144,10 @@ class BatchRequest:
         self._writes = writes
         self._message = b""
         self._results: list[BatchResult] | None = None
-        self._failed: int | None = None  # the index of the statement that the member has blamed
+        self._failed: int | None = None  # the index in the batch of the statement that has failed
 
     def run(self) -> Flow[list[BatchResult] | None]:
-        """Run and commit the batch. Returns None, with nothing sent, if it needs a block."""
+        """Run the statements. Returns None, with nothing sent, if one request cannot take them."""
         executor = self._executor
         if not self._writes:
             return []
@@ -129,6 +156,11 @@ class BatchRequest:
         if not 0 < len(self._message) <= LARGE_REQUEST:
             return None
 
+        yield from self._execute()
+        return self._results
+
+    def _execute(self) -> Flow[None]:
+        executor = self._executor
         started = time.monotonic()
         try:
             if executor.needs_slow_path:
@@ -140,7 +172,6 @@ class BatchRequest:
             raise
         finally:
             executor.log_if_slow(started, *(statement for statement, _ in self._writes))
-        return self._results
 
     def _is_usual(self) -> bool:
         executor = self._executor
@@ -175,21 +206,56 @@ class BatchRequest:
         if not executor.session.has_batch:
             return
 
+        self._trace()
+        yield from executor.exchange_commit(self._exchange, executor.session, self._message)
+
+    def _trace(self) -> None:
+        executor = self._executor
         if executor.trace is not None:
             for statement, _ in self._writes:
                 executor.call_user_code(executor.trace, statement.text)
-        yield from executor.exchange_commit(self._exchange, executor.session, self._message)
 
     def _exchange(self, session: Session, message: bytes) -> Flow[None]:
         frame = yield from session.request(message)
         progress, results = decode_batch(frame, len(self._writes))
         if progress.failure is not None:
-            if progress.done < len(self._writes):  # else the commit has failed
-                self._failed = progress.done
+            self._record_failure(progress)
             raise from_failure(*progress.failure, session.address)
 
         self._executor.changes += sum(result.rows_affected for result in results)
         self._results = list(map(_as_cursor, self._writes, results))
+
+    def _record_failure(self, progress: Progress) -> None:
+        if progress.done < len(self._writes):  # else the commit has failed
+            self._failed = progress.done
+
+
+class _GroupRequest(BatchRequest):
+    """The request for a part of a batch, in a block that has the write lock. It commits nothing."""
+
+    def __init__(self, executor: Executor, writes: Sequence[Write], start: int) -> None:
+        """`start`: the index of the first statement in its batch."""
+        super().__init__(executor, writes)
+        self._start = self._failed = start
+
+    def _is_usual(self) -> bool:
+        executor = self._executor
+        # A supervisor must see each statement, and so must `core.last_rowid_guard`.
+        if executor.has_lost_writes and any(each.last_write_calls for each, _ in self._writes):
+            return False
+        return executor.supervisor is None and executor.session.has_batch
+
+    def _execute(self) -> Flow[None]:
+        _raise_if_cancelled(self._executor)  # only now, since the encoding takes a while
+        yield from super()._execute()
+
+    def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
+        self._trace()
+        yield from self._exchange(self._executor.session, self._message)
+
+    def _record_failure(self, progress: Progress) -> None:
+        self._failed = self._start + progress.done
+        self._executor.changes += progress.changed  # as in SQLite, a rollback does not subtract
 
 
 def _as_cursor(write: Write, result: Result) -> BatchResult:
