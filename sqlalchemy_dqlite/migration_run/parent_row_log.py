@@ -42,6 +42,7 @@ class ParentLog:
         self.columns: dict[str, str] = {}  #: the present names of its columns, by the original ones
         self.keys: dict[ForeignKey, int] = {}  #: their numbers, `fk`
         self.identities: list[tuple[str, ...]] | None = None  #: each identifies a parent row
+        self.may_have_freed = False  #: False while `freed` is known to be empty
         name = f"{PREFIX}{number}_"
         self.name = name
         self.freed = f"{name}freed"

@@ -65,6 +65,7 @@ class ReparentingCheck:
                 if key.parent in effects.tables and (yield from self._bind(schema, log, key)):
                     is_recording = wants_keys and log.parent == log.original
                     keys = [k for k, n in log.keys.items() if is_recording and current.get(n) == k]
+                    log.may_have_freed = True
                     triggers = log.on_parent(schema, keys, deferring, replaces=replaces)
                     yield from self._install(log, f"parent{fk}_", replaces, triggers)
 
@@ -97,6 +98,7 @@ class ReparentingCheck:
 
         keys_by_log = yield from self._track_keys(schema, keys, frees=True)
         for log, log_keys in keys_by_log.items():
+            log.may_have_freed = True
             yield from self._execute([*log.tables(), *log.free_all(log_keys, self._revision)])
         self._dropped_logs |= {log for log in self._logs if log.original.table in targets}
         self._copied -= targets
@@ -152,8 +154,10 @@ class ReparentingCheck:
         yield from self.suspend()
 
         for log in list(self._logs):
-            yield from self._execute(log.tables())
-            if not (yield f"SELECT 1 FROM {log.freed} LIMIT 1"):
+            if log.may_have_freed:
+                yield from self._execute(log.tables())
+                log.may_have_freed = bool((yield f"SELECT 1 FROM {log.freed} LIMIT 1"))
+            if not log.may_have_freed:
                 log.identities = None  # the log stays, since children may precede their parents
                 continue
             schema = yield from read_schema()

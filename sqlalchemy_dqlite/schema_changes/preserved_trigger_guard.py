@@ -22,18 +22,19 @@ from sqlalchemy.engine import Dialect
 from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
 from dqlite_dbapi.errors import SQLITE_ERROR, IntegrityError, OperationalError
 from dqlite_dbapi.sql import Kind, Statement, quoted
-from dqlite_dbapi.sql.identifiers import fold, names_in
+from dqlite_dbapi.sql.identifiers import fold, literal, names_in
 
 from .log import log
 from .recreated_objects import CreateDDL, find_replaced, parse_create, replacing
 from .statement_effects import direct_effects
 from .strict_mode import OPT_OUT, follows_sqlite, is_strict, refuse
-from .trigger_suspension import is_suspended, may_fire, resumed, suspended, verb
+from .trigger_suspension import SUSPENDED, may_fire, resumed, suspended, verb
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
 
-_TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
+_TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' AND {} ORDER BY rowid"
+_MAY_BE_SUSPENDED = f"instr(sql, {literal(SUSPENDED)})"
 _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
 
 
@@ -101,16 +102,22 @@ class BatchTracker:
             self.is_shared = False
 
         if options is not None:
-            stored = _parse_rows(self.run(_TRIGGERS))
-            self.kept |= {fold(each.name): each for each in stored if fold(each.table) == table}
+            stored = _parse_rows(self.run(_TRIGGERS.format(_is_on(table))))
+            self.kept |= {fold(each.name): each for each in stored}
 
     def suspend(self) -> Steps[None]:
         """Suspend the kept triggers, except those that update a full-text table."""
         if self.has_suspended or self.is_own or not (self.kept and follows_sqlite(self.dialect)):
             return
         virtual = {fold(name) for (name,) in (yield _VIRTUAL)}
-        for each in _parse_rows((yield _TRIGGERS)):
-            if fold(each.name) in self.kept and not virtual & direct_effects(each.sql).tables:
+        is_kept = f"name COLLATE NOCASE IN ({', '.join(map(literal, self.kept))})"
+        rows = yield _TRIGGERS.format(is_kept)
+
+        # Parsing is slow, and most of them are still as the last call has left them.
+        paused = (each for name, each in self.kept.items() if name in self.paused)
+        unchanged = {each.sql for each in paused if each.is_suspended}
+        for each in _parse_rows([row for row in rows if row[0] not in unchanged]):
+            if not virtual & direct_effects(each.sql).tables:
                 yield from self._redefine(each, suspended(resumed(each.sql)))
         self.has_suspended = True
 
@@ -123,7 +130,7 @@ class BatchTracker:
         """Let the commits of this revision store the triggers as suspended."""
         yield from self.suspend()
         self.is_shared = True
-        if names := [each.name for each in self.kept.values() if is_suspended(each.sql)]:
+        if names := [each.name for each in self.kept.values() if each.is_suspended]:
             log.warning(
                 "a batch loses these triggers on SQLite, so they now fire for no connection: %s."
                 " If this run is killed, they stay suspended until a run succeeds",
@@ -134,8 +141,9 @@ class BatchTracker:
         """Let the suspended triggers fire again, also those of an earlier run that was killed."""
         self.has_suspended = False
         self.is_shared = False
-        for each in _parse_rows((yield _TRIGGERS)):
-            if is_suspended(each.sql) and table in (None, fold(each.table)):
+        where = _MAY_BE_SUSPENDED if table is None else f"{_is_on(table)} AND {_MAY_BE_SUSPENDED}"
+        for each in _parse_rows((yield _TRIGGERS.format(where))):
+            if each.is_suspended:
                 yield from self._redefine(each, resumed(each.sql))
 
     def finish(self) -> None:
@@ -201,7 +209,7 @@ class BatchTracker:
                 for each in self.kept.values():
                     head = f"error in trigger {each.name}"
                     is_named = error.message.startswith((f"{head}: ", f"{head} after "))
-                    if is_named and is_suspended(each.sql):
+                    if is_named and each.is_suspended:
                         yield self.drop_broken(each.name, error.message)
                         break
                 else:
@@ -238,16 +246,16 @@ class BatchTracker:
                 )
 
         yield from replacing(old, new)
-        if old is not None and old.meaning != new.meaning and not is_suspended(old.sql):
+        if old is not None and old.meaning != new.meaning and not old.is_suspended:
             log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
         elif old is not None:
             log.info("the new %s %s replaces the former one", new.kind, new.name)
 
     def _find_equivalent(self, new: CreateDDL) -> Steps[CreateDDL | None]:
         """Return the kept trigger that `new` restores under another name."""
-        for old in _parse_rows((yield _TRIGGERS)):
+        for old in _parse_rows((yield _TRIGGERS.format(_is_on(new.table)))):
             if old.meaning == new.meaning and fold(old.name) != fold(new.name):
-                if fold(old.name) in self.kept or is_suspended(old.sql):
+                if fold(old.name) in self.kept or old.is_suspended:
                     return old
                 log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
         return None
@@ -275,6 +283,11 @@ class BatchTracker:
         self.paused.add(fold(old.name))
         if new != old:
             yield from replacing(old, new, sql)
+
+
+def _is_on(table: str) -> str:
+    """Return the condition for a table's triggers. `tbl_name` is spelled as in each of them."""
+    return f"tbl_name = {literal(table)} COLLATE NOCASE"
 
 
 def _parse_rows(rows: list[Any]) -> list[CreateDDL]:

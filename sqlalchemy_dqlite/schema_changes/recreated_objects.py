@@ -11,6 +11,7 @@ import re
 from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 
 from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
 from dqlite_dbapi.errors import Error
@@ -41,6 +42,11 @@ class CreateDDL:
     def is_unique(self) -> bool:
         """Whether it is a UNIQUE index."""
         return bool(self.meaning[0])
+
+    @cached_property
+    def is_suspended(self) -> bool:
+        """Whether it is a trigger that a migration has suspended."""
+        return is_suspended(self.sql)
 
     @property
     def is_always_lost(self) -> bool:
@@ -87,7 +93,7 @@ def find_replaced(new: CreateDDL) -> Steps[CreateDDL | None]:
     rows = yield query.format(quoted(new.schema or "main")), (new.kind, new.name, new.table)
     old = parse_create(rows[0][0] or "") if rows else None
 
-    if old is not None and is_suspended(old.sql):
+    if old is not None and old.is_suspended:
         return old
     # IF NOT EXISTS mostly means what it says, unless SQLite's batch has surely lost the old one.
     if old is None or (new.may_exist and (old.meaning == new.meaning or not old.is_always_lost)):

@@ -100,6 +100,8 @@ def test_reusing_a_deleted_parent_key_fails_with_the_rows_and_a_hint(db):
     [
         [DELETE, rebuild, ADMIN],
         [DELETE, ADMIN, "COMMIT"],
+        ["DELETE FROM roles WHERE id = 9", "SELECT 1", DELETE, "SELECT 1", ADMIN],
+        ["DELETE FROM roles WHERE id = 9", "SELECT 1", RESEED],
         [SWAP],
         ["CREATE TABLE copy AS SELECT * FROM roles", RESEED],
         ["UPDATE grants SET role = 3 - role", RESEED],

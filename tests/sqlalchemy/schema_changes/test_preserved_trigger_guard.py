@@ -53,6 +53,12 @@ def test_trigger_is_suspended_from_a_rebuild_until_the_revision_recreates_it(sit
     assert not caplog.messages
 
 
+def test_triggers_are_found_however_they_spell_their_names_and_table(site):
+    site.script(f"DROP TRIGGER stamp; {STAMP.replace('stamp', 'Stamp').replace('ON t', 'ON T')}")
+    site.migrate(revision(rebuild, FILL, rebuild, FILL, STAMP.replace("stamp", "renamed")))
+    assert stamps(site) == (0, 1)
+
+
 @pytest.mark.parametrize("commits_each", [False, True])
 def test_a_trigger_fires_again_after_the_run(site, commits_each, caplog):
     with site.engine.connect() as connection:
