@@ -109,6 +109,24 @@ def test_memory_is_limited_while_30_databases_wait_for_a_quorum(start):
     assert scene.have_all(connections[0], 1)
 
 
+def test_memory_is_limited_while_the_entries_of_20_databases_grow(start):
+    scene = start(kept_history=None)
+    connections = [scene.open(f"app{number}") for number in range(20)]
+
+    def write(connection, count, size):
+        highest = 0
+        for _ in range(count):
+            connection.execute(INSERT, [size])
+            connection.commit()
+            highest = max(highest, *map(memory, scene.followers))
+        return highest
+
+    with ThreadPoolExecutor(20) as pool:
+        for count, size in ((16, MB // 2), (2, 5 * MB)):
+            writers = [pool.submit(write, each, count, size) for each in connections]
+            assert max(each.result() for each in writers) <= MAX_MEMORY
+
+
 @pytest.mark.sanitizer
 def test_a_follower_that_has_lost_a_full_window_is_sent_its_entries_again(start):
     scene = start()

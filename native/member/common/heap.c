@@ -12,6 +12,7 @@ enum {
 	MAPPED_ALONE = MIB + MIB / 4, /* bytes, from which an allocation has its own mapping; more than the buffer of a READ */
 	KEPT_FREE = 4 * MIB,          /* at the end of each arena */
 	FREED_AT_ONCE = 4 * MIB,      /* by the event loop */
+	TRIM_INTERVAL = 8 * MIB,      /* bytes of applied entries */
 	STACK = 8 * MIB,              /* of a thread, as with glibc */
 };
 
@@ -66,6 +67,17 @@ static void free_pieces(void *first)
 		piece->release(piece);
 	}
 	malloc_trim(0);
+}
+
+/* Entries and checkpoints leave free gaps in the heap, which glibc keeps. Larger entries do not fit there, and would come on top. */
+void trim_heap_after_entry(size_t size)
+{
+	static size_t since_trim;
+	since_trim += size;
+	if (since_trim >= TRIM_INTERVAL) {
+		since_trim = 0;
+		free_in_pool(NULL, free_pieces);
+	}
 }
 
 void begin_freeing(void)

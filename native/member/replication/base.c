@@ -86,6 +86,7 @@ static int apply_command(struct raft_fsm *fsm, const struct raft_buffer *entry, 
 static int apply(struct raft_fsm *fsm, const struct raft_buffer *entry)
 {
 	uncut += entry->len;
+	trim_heap_after_entry(entry->len);
 	struct raft *r = member_raft();
 	raft_index index = raft_last_applied(r) + 1;
 	pin_for_checksums(index);
