@@ -376,6 +376,7 @@ class ErrorAttributes:
 
 #: SQLite's generic code, mostly for a mistake in the statement. Members also use it for refusals.
 SQLITE_ERROR = 1
+SQLITE_READONLY = 8
 NOT_LEADER = 10250
 LEADERSHIP_LOST = 10506
 #: Our members send it for a statement that they have ended (native/member/common/member.h).
@@ -458,6 +459,7 @@ _CLASSES: dict[int, type[Error]] = {
     NOT_LEADER: NotLeader,
 }
 
+READ_ONLY_HINT = "the option mode=ro is set; remove it to make changes"
 _HINTS = {
     MEMBER_CRASHED: "it may crash the next one, too: look at the member's log and its extensions",
     LOGIN_REFUSED: "write dqlite://user:password@host/database, or give the option secret_file",

@@ -72,6 +72,8 @@ def begin_for(leader: OutcomeTracker, statement: Statement, mode: str, send: Sen
     is_checked = is_lazy and not leader.defers_keys and is_conditional(leader, statement)
     if is_checked:  # under the lock, a change of the version can only be this statement's
         begin = BEGIN_BY_MODE["immediate"]
+    elif leader.is_read_only:  # it cannot take the write lock, and its reads need none
+        begin = BEGIN_BY_MODE["deferred"]
     elif not mode and leader.begin_policy.mode == "concurrent":
         begin = _PLAIN_BEGIN  # which `chosen_begin` makes concurrent, if the leader can
     else:

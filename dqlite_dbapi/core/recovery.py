@@ -21,7 +21,9 @@ from dqlite_dbapi.core.transaction import (
     outcome,
 )
 from dqlite_dbapi.errors import (
+    READ_ONLY_HINT,
     SQLITE_ERROR,
+    SQLITE_READONLY,
     STATEMENT_ENDED,
     Busy,
     BusySnapshot,
@@ -255,6 +257,8 @@ def _hint(leader: OutcomeTracker, error: Error, statement: Statement) -> str | N
         return "members load a deterministic one with --functions NAME/COUNT/deterministic=..."
     if statement.kind is Kind.VACUUM and error.message.startswith("members cannot open"):
         return "to write a copy of the database, use dump() or `dqlite-py dump`"
+    if error.code == SQLITE_READONLY and leader.options.mode == "ro":
+        return READ_ONLY_HINT
     if leader.transaction.is_unlike_sqlite3 and _NOT_IN_TRANSACTION.search(error.message):
         return EARLY_BEGIN_HINT
     for missing in leader.stubs.values():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from functools import lru_cache
 from sqlite3 import dbapi2 as sqlite3  # `sqlite3` itself may be ours
 from typing import Any, NoReturn, TypeVar, cast
@@ -207,11 +208,16 @@ class ClusterConnection(SettingsConnection):
     executor_class = ClusterExecutor
     _progress_handler: Callable[[], object] | None = None
 
-    def __init__(self, url: str, **options: Any) -> None:
-        """`options`: the driver's options, which override those in the URL."""
+    def __init__(self, url: str, *, is_read_only: bool = False, **options: Any) -> None:
+        """`options`: the driver's options, which override those in the URL.
+
+        `is_read_only`: the program has opened a link with `mode=ro`.
+        """
         parsed = parse(url, **options)
         if parsed.foreign_keys is None:
             parsed = parse(url, **options, foreign_keys=False)
+        if is_read_only:  # the program's file exists, even if nothing was written to its database
+            parsed = replace(parsed, mode="ro", create=parsed.create)
         super().__init__(parsed)
         self.converters = _ProcessConverters()
 

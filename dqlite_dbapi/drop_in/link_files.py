@@ -51,10 +51,9 @@ def find_database(name: Any, uri: bool = False) -> str | None:
     """
     text = os.fsdecode(name)
     if uri and text.startswith("file:"):
-        parts = urlsplit(text)
-        if "memory" in parse_qs(parts.query).get("mode", ()):
+        if "memory" in uri_modes(text):
             return None
-        text = unquote(parts.path)
+        text = unquote(urlsplit(text).path)
         if os.name == "nt" and text[2:3] == ":":  # file:///C:/folder
             text = text.removeprefix("/")
 
@@ -63,6 +62,12 @@ def find_database(name: Any, uri: bool = False) -> str | None:
     if text in ("", ":memory:") or "\0" in text:
         return None
     return _follow(Path(text))
+
+
+def uri_modes(name: Any) -> list[str]:
+    """Return the values of `mode` in a URI such as `file:app.db?mode=ro`; none for other names."""
+    text = os.fsdecode(name)
+    return parse_qs(urlsplit(text).query).get("mode", []) if text.startswith("file:") else []
 
 
 def _follow(file: Path) -> str | None:

@@ -12,7 +12,7 @@ from sqlite3 import dbapi2 as sqlite3  # `sqlite3` itself may be ours
 from typing import Any
 
 from dqlite_dbapi.drop_in.cluster_connection import ClusterConnection
-from dqlite_dbapi.drop_in.link_files import find_database
+from dqlite_dbapi.drop_in.link_files import find_database, uri_modes
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given, plain_defaults
 
@@ -119,9 +119,8 @@ class Connection(_Proxy, metaclass=_ConnectionMeta):
         options["autocommit"] = autocommit
         # `sqlite3` takes any number, and does not wait if it is negative.
         wait = min(max(timeout, 0.0), _MAX_TIMEOUT) if is_given(timeout) else timeout
-        self._real = ClusterConnection(url, busy_timeout=wait, **options)
-        if uri and "mode=ro" in str(database):
-            self._real.execute("PRAGMA query_only = ON")
+        is_read_only = uri and "ro" in uri_modes(database)
+        self._real = ClusterConnection(url, is_read_only=is_read_only, busy_timeout=wait, **options)
 
     def cursor(self, factory: Callable[[Connection], Cursor] = Cursor) -> Cursor:
         """Return a new cursor, made by `factory(connection)`."""

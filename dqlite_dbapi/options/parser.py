@@ -258,6 +258,7 @@ def _build(
 
     values = {name: _convert(name, value) for name, value in raw.items() if name not in _IGNORED}
     _apply_isolation_level(values, explicit)
+    _apply_mode(values, explicit)
     if addresses:
         values["addresses"] = tuple(dict.fromkeys(map(parse_address, addresses)))
     if database:
@@ -378,3 +379,17 @@ def _apply_isolation_level(values: dict[str, Any], explicit: Mapping[str, object
         values["autocommit"] = level is None
     if level and "begin" not in explicit:
         values["begin"] = level.lower()
+
+
+def _apply_mode(values: dict[str, Any], explicit: Mapping[str, object]) -> None:
+    """Set `create` from `mode`. Raises `InterfaceError` if both were set, and disagree."""
+    if "mode" not in values:
+        return
+    creates = values["mode"] == "rwc"
+    if "mode" in explicit and "create" not in explicit:
+        values["create"] = creates
+    if values.setdefault("create", creates) != creates and "mode" in explicit:
+        raise InterfaceError(
+            f"option mode={values['mode']} contradicts create={str(not creates).lower()}",
+            hint="remove create: mode=rwc creates a missing database, and ro and rw do not",
+        )

@@ -65,7 +65,9 @@ def lock(session: Session, database: str, timeout: float, *, force: bool) -> Flo
 def require(session: Session, database: str) -> Flow[None]:
     """Raise `OperationalError` unless the database that the session has opened exists."""
     if not (yield from exists(session, database)):
-        hint = "check the name; without the option create=false, the first write creates it"
+        hint = (
+            "check the name; without create=false, mode=ro or mode=rw, the first write creates it"
+        )
         raise missing(session, database, hint)
 
 

@@ -80,7 +80,12 @@ def _parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
         )
 
     options = dict(target.options)
-    options.pop("create", None)  # it is about the URL's own database
+    if options.pop("mode", "").lower() == "ro":
+        raise InterfaceError(
+            "the URL has mode=ro, but tests create and drop databases",
+            hint="name a cluster that they may write to",
+        )
+    options.pop("create", None)  # it is about the URL's own database, as is mode=rw
     if "tls_key_password" in options:
         raise InterfaceError(
             "pytest would print tls_key_password when a test fails",

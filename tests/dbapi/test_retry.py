@@ -418,14 +418,12 @@ def test_temp_table_does_not_shadow_the_token_table(driver, connection):
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_read_only_connection_needs_exactly_once_off(driver, connection, exactly_once):
+def test_read_only_connection_reads_without_a_token(driver, connection, exactly_once):
     connection.execute("PRAGMA query_only = 1")
-    if exactly_once:
-        with pytest.raises(dqlite_dbapi.OperationalError) as caught:
-            driver.run(connection, count)
-        assert caught.value.name == "SQLITE_READONLY"
-    else:
-        assert driver.run(connection, count, exactly_once=False, begin="deferred") == 0
+    assert driver.run(connection, count, exactly_once=exactly_once) == 0
+    with pytest.raises(dqlite_dbapi.OperationalError) as caught:
+        driver.run(connection, insert, exactly_once=exactly_once)
+    assert caught.value.name == "SQLITE_READONLY"
 
 
 # --- asyncio only ---------------------------------------------------------------------------------

@@ -309,6 +309,10 @@ def test_read_only_uri_refuses_writes(linked):
         assert connection.execute("SELECT 1").fetchone() == (1,)
         with pytest.raises(standard.OperationalError, match="readonly"):
             connection.execute("CREATE TABLE t (a)")
+        with closing(standard.connect(":memory:")) as source:
+            source.execute("CREATE TABLE t (a)")
+            with pytest.raises(standard.OperationalError, match="readonly"):
+                connection._real.restore_from(source)
 
 
 def test_a_commit_whose_answer_is_lost_succeeds(proxy, database, tmp_path):

@@ -80,6 +80,14 @@ def shop(member, database):
     return Shop(member, database)
 
 
+def test_with_mode_ro_it_shows_the_commit_and_undoes_nothing(shop):
+    shop.url += "?mode=ro"
+    done = shop.undo("--yes")
+    assert (done.exit_code != 0, shop.state()) == (True, DAMAGED)
+    assert "item: 200 deleted" in done.stdout
+    assert "mode=ro" in done.stderr
+
+
 def test_without_a_terminal_it_only_shows_the_commit(shop):
     done = shop.undo(text="y\n")
     assert (done.exit_code, shop.state()) == (64, DAMAGED)
