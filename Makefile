@@ -215,7 +215,7 @@ bench: ready-test ready-disks ## floor, peers and the driver, measured in turns 
 	@$(run) benchmarks/run.py $(ARGS)
 
 figures: ready-test ready-disks ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
-	@$(run) benchmarks/run.py --page docs/explanation/performance.md --page benchmarks/README.md --plots docs/explanation/img $(ARGS)
+	@$(run) benchmarks/run.py --page docs/reference/performance.md --page benchmarks/README.md --plots docs/reference/img $(ARGS)
 
 # .ci/bootstrap.sh says what each of these installs.
 ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind)

@@ -1,4 +1,4 @@
-# One member for development, at dqlite://127.0.0.1:9001. It has no secret: docs/how-to/install.md.
+# One member for development, at dqlite://127.0.0.1:9001. It has no secret: docs/guide/install.md.
 name: dqlite-single
 
 services:

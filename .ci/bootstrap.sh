@@ -174,7 +174,7 @@ if [ "$extra" != environment ] && [ "$(uname -s)" != Linux ]; then
     say '    pip install ".[alembic]"            # install the client'
     say '    docker compose up --build --wait    # start a member at dqlite://127.0.0.1:9001'
     say '    make test-client                    # run tests that need no member'
-    say 'see "macOS and Windows" in docs/how-to/install.md'
+    say 'see "macOS and Windows" in docs/guide/install.md'
     exit 1
 fi
 case $extra in

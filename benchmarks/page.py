@@ -1,4 +1,4 @@
-"""Puts a run's tables between the marks in README.md here and docs/explanation/performance.md."""
+"""Puts a run's tables between the marks in README.md here and docs/reference/performance.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules of docs/explanation/architecture.md, read from its tables and checked with `ast`.
+"""The rules of docs/contributors/architecture.md, read from its tables and checked with `ast`.
 
 Each test gathers every breach as `file:line: what`, so that one run shows all of them.
 """
@@ -18,7 +18,7 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = ROOT / "docs" / "explanation" / "architecture.md"
+PAGE = ROOT / "docs" / "contributors" / "architecture.md"
 PACKAGES = {
     "dqlite_dbapi": "dqlite_dbapi",
     "sqlalchemy_dqlite": "sqlalchemy_dqlite",

@@ -149,7 +149,7 @@ def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
 
 def test_extras_named_in_the_install_guide_exist_and_resolve(sources):
     """pip finds each extra, and all that it needs; the tests above compile."""
-    page = ROOT / "docs" / "how-to" / "install.md"
+    page = ROOT / "docs" / "guide" / "install.md"
     named = re.findall(r"^\| `(\w+)` \|", page.read_text(encoding="utf-8"), re.M)
     for block in blocks(page, "sh"):
         for extras in re.findall(r"pip install .\.\[(.+)\]", block.code):

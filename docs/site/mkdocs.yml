@@ -63,69 +63,74 @@ markdown_extensions:
       permalink: true
   - pymdownx.superfences
 nav:
-  - Home: index.md
-  - Start:
-      - tutorial.md
-      - how-to/install.md
-      - explanation/choose.md
-  - Write a program:
-      - how-to/driver.md
-      - how-to/exactly-once.md
-      - how-to/pool.md
-      - how-to/locks.md
-      - how-to/wait-for-changes.md
-      - how-to/concurrent.md
-      - how-to/read-near.md
-      - how-to/statistics.md
-      - how-to/databases.md
-      - how-to/extensions.md
-  - SQLAlchemy and Alembic:
-      - how-to/sqlalchemy.md
-      - how-to/alembic.md
-      - how-to/change-tables.md
-      - how-to/backfill.md
-  - Frameworks:
-      - how-to/frameworks.md
-      - how-to/django.md
-      - how-to/notebooks.md
-      - how-to/test-with-pytest.md
-  - Move an existing program:
-      - how-to/any-program.md
-      - how-to/migrate-from-sqlite.md
-      - how-to/coming-from-postgresql.md
-      - how-to/migrate-from-other-drivers.md
-  - Deploy:
-      - how-to/go-live.md
-      - how-to/directory.md
-      - how-to/app.md
-      - how-to/services.md
-      - how-to/two-servers.md
-      - how-to/disk.md
-      - how-to/passwords.md
-      - how-to/tls.md
-  - Operate:
-      - how-to/operate.md
-      - how-to/cluster-client.md
-      - how-to/observe.md
-      - how-to/logging.md
-      - how-to/backup.md
-      - how-to/continuous-backup.md
-      - how-to/csv.md
-      - how-to/upgrade.md
-  - Fix a problem:
-      - how-to/failures.md
-      - how-to/go-back.md
-      - how-to/verify.md
-      - how-to/recovery.md
+  - Guide:
+      - index.md
+      - guide/choose.md
+      - guide/tutorial.md
+      - guide/install.md
+      - guide/driver.md
+      - guide/exactly-once.md
+      - guide/sqlalchemy.md
+      - guide/alembic.md
+      - guide/go-live.md
+      - guide/services.md
+      - guide/two-servers.md
+      - guide/operate.md
+      - guide/cluster-client.md
+      - guide/databases.md
+      - guide/backup.md
+      - guide/guarantees.md
+  - Topics:
+      - Programs:
+          - topics/concurrent.md
+          - topics/pool.md
+          - topics/locks.md
+          - topics/wait-for-changes.md
+          - topics/read-near.md
+          - topics/statistics.md
+          - topics/extensions.md
+          - topics/change-tables.md
+          - topics/backfill.md
+      - Frameworks and tests:
+          - topics/frameworks.md
+          - topics/django.md
+          - topics/notebooks.md
+          - topics/test-with-pytest.md
+      - Move an existing program:
+          - topics/any-program.md
+          - topics/migrate-from-sqlite.md
+          - topics/coming-from-postgresql.md
+          - topics/migrate-from-other-drivers.md
+          - topics/csv.md
+      - Deploy:
+          - topics/directory.md
+          - topics/app.md
+          - topics/passwords.md
+          - topics/tls.md
+          - topics/security.md
+          - topics/disk.md
+          - topics/upgrade.md
+      - Operate:
+          - topics/observe.md
+          - topics/logging.md
+          - topics/continuous-backup.md
+      - Fix a problem:
+          - topics/failures.md
+          - topics/go-back.md
+          - topics/verify.md
+          - topics/recovery.md
+          - topics/forks.md
   - Reference:
       - reference/limits.md
       - reference/compatibility.md
+      - reference/performance.md
       - Driver:
           - reference/options.md
           - reference/errors.md
           - reference/types.md
           - reference/transactions.md
           - reference/concurrent.md
+          - reference/exactly-once.md
           - reference/differences-from-sqlite3.md
       - SQLAlchemy and Alembic:
           - reference/dialects.md
@@ -133,27 +138,21 @@ nav:
       - Members:
           - reference/node.md
           - reference/directory.md
+          - reference/roles.md
           - reference/rights.md
           - reference/hazards.md
+          - reference/engine.md
       - Operations:
           - reference/command-line.md
           - reference/cluster.md
           - reference/metrics.md
-          - reference/forks.md
       - API:
           - reference/api/dqlite_dbapi.md
           - reference/api/sqlalchemy_dqlite.md
           - reference/api/dqlite_node.md
-  - How it works:
-      - explanation/guarantees.md
-      - explanation/exactly-once.md
-      - explanation/roles.md
-      - explanation/security.md
-      - explanation/performance.md
-  - Contribute:
-      - how-to/contribute.md
-      - explanation/architecture.md
-      - reference/code-map.md
-      - reference/protocol.md
-      - reference/engine.md
       - changelog.md
+  - Contributors:
+      - contributors/contribute.md
+      - contributors/architecture.md
+      - contributors/code-map.md
+      - contributors/protocol.md

@@ -1,4 +1,4 @@
-# Three members of a cluster, and the shell of dqlite-py: docs/how-to/services.md.
+# Three members of a cluster, and the shell of dqlite-py: docs/guide/services.md.
 name: dqlite
 
 # All services use the image that db1 builds.

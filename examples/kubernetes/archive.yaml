@@ -1,4 +1,4 @@
-# Checks an archive every night, for Kubernetes: docs/how-to/continuous-backup.md.
+# Checks an archive every night, for Kubernetes: docs/topics/continuous-backup.md.
 # The secret has the variables of the bucket.
 apiVersion: batch/v1
 kind: CronJob

@@ -1,4 +1,4 @@
-# A backup every night, for Kubernetes: docs/how-to/backup.md. It needs a volume `books-backup`, and a Secret
+# A backup every night, for Kubernetes: docs/guide/backup.md. It needs a volume `books-backup`, and a Secret
 # `books-backup` with the `password` from `dqlite-py user add URL backup --role reader --database books`.
 apiVersion: batch/v1
 kind: CronJob

@@ -1,4 +1,4 @@
-# A cluster of three members, for Kubernetes: docs/how-to/services.md. It needs a Secret `books`.
+# A cluster of three members, for Kubernetes: docs/guide/services.md. It needs a Secret `books`.
 apiVersion: v1
 kind: Service
 metadata:

@@ -349,7 +349,7 @@ def test_the_page_calls_the_cases_by_their_titles() -> None:
 
 
 def test_docs_have_a_marker_for_each_generated_table() -> None:
-    pages = ("docs/explanation/performance.md", "benchmarks/README.md")
+    pages = ("docs/reference/performance.md", "benchmarks/README.md")
     text = "".join((ROOT / each).read_text(encoding="utf-8") for each in pages)
     assert all(f"<!-- {name} -->" in text for name in page.tables(report()))
 

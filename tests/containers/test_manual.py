@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1200)  # the first test compiles the image
 
-INSTALL = ROOT / "docs" / "how-to" / "install.md"
+INSTALL = ROOT / "docs" / "guide" / "install.md"
 SERVICES = INSTALL.with_name("services.md")
 
 

@@ -96,7 +96,7 @@ def test_dir_url_outside_linux_fails_with_instructions(data_dir, monkeypatch):
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NotSupportedError, match="only on Linux") as caught:
         dqlite_dbapi.connect(f"dqlite:///shop?dir={data_dir}")
-    page = (Path(__file__).parents[2] / "docs" / "how-to" / "install.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "guide" / "install.md").read_text("utf-8")
     command, url = caught.value.hint.split("`")[1], caught.value.hint.split()[-1]
     assert f"\n{command}\ndqlite-py sql {url} " in page
 

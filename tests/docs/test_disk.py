@@ -11,7 +11,7 @@ from dqlite_node.data.directory import contents
 from dqlite_node.data.history import retention
 from tests.support.reader import blocks
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "disk.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "disk.md"
 MIB = 2**20
 
 

@@ -23,7 +23,7 @@ def test_each_recipe_transfers_the_money_once(single, database, monkeypatch, los
     monkeypatch.setattr(Session, "has_receipts", has_receipts)
     mishaps = lost.split()  # a second one hits the COMMIT of the blocking row
     # The last block retries nothing: it leaves that to a framework.
-    *recipes, _ = blocks(DOCS / "how-to" / "exactly-once.md", "python")
+    *recipes, _ = blocks(DOCS / "guide" / "exactly-once.md", "python")
     program, balances = {}, []
     with SwallowingProxy(single.addresses[0]) as proxy:
         for recipe in recipes:
@@ -40,5 +40,5 @@ def test_each_recipe_transfers_the_money_once(single, database, monkeypatch, los
 
 
 def test_documented_token_table_matches_the_real_ddl():
-    (table,) = blocks(DOCS / "explanation" / "exactly-once.md", "sql")
+    (table,) = blocks(DOCS / "reference" / "exactly-once.md", "sql")
     assert table.code.strip() == DDL

@@ -15,7 +15,7 @@ from tests.support.reader import blocks
 ROOT = Path(__file__).resolve().parents[2]
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/how-to/contribute.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/contributors/contribute.md"])
 def test_make_accepts_the_commands_of_a_page(page: str) -> None:
     lines = [line for block in blocks(ROOT / page, "sh") for line in block.code.splitlines()]
     commands = [shlex.split(line, comments=True) for line in lines]

@@ -21,7 +21,7 @@ from tests.support.reader import blocks
 
 pytestmark = pytest.mark.release
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "coming-from-postgresql.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "coming-from-postgresql.md"
 (SCRIPT,) = (block for block in blocks(PAGE, "python") if "`move.py`" in block.lead)
 
 

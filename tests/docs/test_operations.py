@@ -105,7 +105,7 @@ def reader(dqlite_cluster: LocalCluster, dqlite_url: str, tmp_path: Path) -> Rea
 def test_documented_health_checks_pass_on_a_healthy_cluster(reader: Reader) -> None:
     """A check gives up after a second or two, so each is repeated until it succeeds."""
     name = "tests/docs/test_operations.py::test_documented_health_checks_pass_on_a_healthy_cluster"
-    pages = (DOCS / "how-to" / f"{page}.md" for page in ("operate", "failures"))
+    pages = (DOCS / "guide" / "operate.md", DOCS / "topics" / "failures.md")
     lines = [
         line for p in pages for b in blocks(p) if b.test == name for line in b.code.splitlines()
     ]

@@ -29,12 +29,12 @@ PAGES = [
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
 #: test_tutorial.py runs these.
-FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
+FIRST = [ROOT / "README.md", ROOT / "docs" / "guide" / "tutorial.md"]
 #: No election for six seconds: most examples do not retry, and some print who leads.
 PATIENT = {"network_latency_ms": 400}
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
-PROTOCOL = ROOT / "docs" / "reference" / "protocol.md"
+PROTOCOL = ROOT / "docs" / "contributors" / "protocol.md"
 FOLDERS = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests", "docs"]
 SUFFIXES = {".py", ".pyi", ".c", ".h", ".sh", ".md"}
 NUMBERS = r"((?:\d+(?:\.\d+)?(?:,? and |, | to )?)+)"

@@ -14,7 +14,7 @@ from alembic.util import CommandError
 from tests.support.generic_types import KEY
 from tests.support.reader import blocks
 
-GUIDES = Path(__file__).resolve().parents[2] / "docs" / "how-to"
+TOPICS = Path(__file__).resolve().parents[2] / "docs" / "topics"
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def connection(single, database):
 
 def convert(connection, purpose, column, kind, values):
     """Return what the expression that the page has for `purpose` makes of these values."""
-    page = (GUIDES / "change-tables.md").read_text(encoding="utf-8")
+    page = (TOPICS / "change-tables.md").read_text(encoding="utf-8")
     (using,) = re.findall(rf"^\| .*{purpose}.* \| `(.*)` \|$", page, re.M)
     connection.exec_driver_sql(f"CREATE TABLE t ({column})")
     connection.exec_driver_sql("INSERT INTO t VALUES (?)", list(zip(values)))
@@ -56,7 +56,7 @@ def test_boolean_repair_converts_only_known_words(connection):
     values = {"f": 0, "False": 0, "off": 0, "t": 1, "YES": 1, 0: 0, 1: 1, None: None, "?": "?"}
     connection.exec_driver_sql("CREATE TABLE users (is_admin BOOLEAN)")
     connection.exec_driver_sql("INSERT INTO users VALUES (?)", list(zip(values)))
-    (repair,) = blocks(GUIDES / "coming-from-postgresql.md", "sql")
+    (repair,) = blocks(TOPICS / "coming-from-postgresql.md", "sql")
     connection.exec_driver_sql(repair.code)
     stored = connection.exec_driver_sql("SELECT * FROM users").scalars().all()
     assert stored == list(values.values())

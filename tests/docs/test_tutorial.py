@@ -40,7 +40,7 @@ def _type_all(reader: Reader, steps: list[Block]) -> None:
 @pytest.mark.programs
 @pytest.mark.timeout(600)
 def test_the_tutorial_needs_only_what_it_installs(tmp_path: Path) -> None:
-    install, *steps = blocks(ROOT / "docs" / "tutorial.md", "sh", "python")
+    install, *steps = blocks(ROOT / "docs" / "guide" / "tutorial.md", "sh", "python")
     (line,) = re.findall(r"^pip install (.*)", install.code, re.M)
     project, *others = shlex.split(line)
     with Reader([], tmp_path) as reader:

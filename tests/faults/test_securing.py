@@ -18,7 +18,7 @@ NOTICED = 2.0  #: seconds that the manual says to wait between two steps
 
 
 class Operator:
-    """Does what docs/how-to/passwords.md says, on one machine after the other."""
+    """Does what docs/topics/passwords.md says, on one machine after the other."""
 
     def __init__(self, hosts, folder):
         self.hosts, self.moments = hosts, []

@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "how-to" / "services.md"
+PAGE = ROOT / "docs" / "guide" / "services.md"
 MANIFEST = ROOT / "examples" / "kubernetes" / "books.yaml"
 SECRET, SECRET_FILE = "s" * 32, "/etc/books/secret"
 PATIENT = "--network-latency-ms=100"  # so that a busy machine causes no election

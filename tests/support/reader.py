@@ -72,9 +72,9 @@ def blocks(page: Path, *languages: str) -> list[Block]:
 
 
 def shown(page: str, words: str) -> str:
-    """The first example of a how-to page that contains `words`."""
-    guides = Path(__file__).resolve().parents[2] / "docs" / "how-to"
-    found = blocks(guides / f"{page}.md", "sh", "python", "ini", "yaml")
+    """The first example of a page of the guide, or of a topic, that contains `words`."""
+    paths = (PROJECT.parent / "docs" / part / f"{page}.md" for part in ("guide", "topics"))
+    found = blocks(next(filter(Path.exists, paths)), "sh", "python", "ini", "yaml")
     return next(block.code for block in found if words in block.code)
 
 

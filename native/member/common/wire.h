@@ -1,4 +1,4 @@
-/* The numbers and fields of the protocol between clients and members (docs/reference/protocol.md). */
+/* The numbers and fields of the protocol between clients and members (docs/contributors/protocol.md). */
 #ifndef DQLITE_MEMBER_WIRE_H
 #define DQLITE_MEMBER_WIRE_H
 

@@ -1,4 +1,4 @@
-/* Lets open work end before the leader gives its leadership away (docs/explanation/roles.md).
+/* Lets open work end before the leader gives its leadership away (docs/reference/roles.md).
  *
  * A client can send a request again to the next leader only if no transaction is lost with it. So new work is held back at its first
  * request, even a BEGIN that takes no lock, and before libdqlite sees it: no busy timeout runs meanwhile. In the end such requests are

@@ -1,4 +1,4 @@
-"""`dqlite-py history` and `restore --at`: the commands of docs/how-to/go-back.md."""
+"""`dqlite-py history` and `restore --at`: the commands of docs/topics/go-back.md."""
 
 from __future__ import annotations
 

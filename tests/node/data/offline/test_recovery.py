@@ -1,4 +1,4 @@
-"""`python -m dqlite_node recover`, and the procedures of docs/how-to/recovery.md."""
+"""`python -m dqlite_node recover`, and the procedures of docs/topics/recovery.md."""
 
 from __future__ import annotations
 
