@@ -1,6 +1,7 @@
 """Usage: python -m tests.releases.api [REF]. Compares the public API with that of the last release.
 
 Each change that can break a program is a line; the exit status is 1 if there is one.
+With `--record` for REF, it adds the names in the last release's manual to names.txt instead.
 """
 
 from __future__ import annotations
@@ -10,9 +11,32 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.releases.builds import LAST, PROGRAMS, ROOT, interpreter, reason_to_skip, run
+from tests.releases.builds import LAST, PROGRAMS, RELEASES, ROOT, interpreter, reason_to_skip, run
 
-MANUAL = ("docs/how-to", "docs/reference", ":!*code-map.md", ":!*glossary*", ":!*contribute.md")
+NAMES = Path(__file__).with_name("names.txt")
+MANUAL = ("docs/guide", "docs/topics", "docs/reference", ":!*code-map.md")
+
+
+def public_names(commit: str) -> set[str]:
+    """Return the names of a release and of those before it; all names for any other commit."""
+    order = [each.commit[:7] for each in RELEASES]
+    later = order[order.index(commit[:7]) + 1 :] if commit[:7] in order else []
+    lines = NAMES.read_text(encoding="utf-8").splitlines()
+    rows = (line.split() for line in lines if not line.startswith("#"))
+    return {name for since, name in rows if since not in later}
+
+
+def unrecorded_names(commit: str) -> set[str]:
+    """Return the names in the backticks of a release's manual that names.txt lacks."""
+    code = run("git", "grep", "-ohIE", "`[^`]+`", commit, "--", *MANUAL, cwd=ROOT)
+    return set(re.findall(r"\b[A-Z]*[a-z]\w*", code)) - public_names(commit)  # no SQL or acronyms
+
+
+def record(commit: str) -> None:
+    """Add a release's new names to names.txt."""
+    lines = [f"{commit[:7]} {name}\n" for name in sorted(unrecorded_names(commit))]
+    with NAMES.open("a", encoding="utf-8") as file:
+        file.writelines(lines)
 
 
 def compare(before: set[str], now: set[str]) -> list[str]:
@@ -28,8 +52,7 @@ def compare(before: set[str], now: set[str]) -> list[str]:
 
 def surfaces(commit: str, python: Path) -> tuple[set[str], set[str]]:
     """Return the facts about a commit, which `python` has installed, and about this checkout."""
-    code = run("git", "grep", "-ohIE", "`[^`]+`", commit, "--", *MANUAL, cwd=ROOT)
-    words = " ".join(set(re.findall(r"\b[A-Z]*[a-z]\w*", code)))  # without SQL and acronyms
+    words = " ".join(public_names(commit))
     with tempfile.TemporaryDirectory() as folder:
         before = run(python, "-I", PROGRAMS / "surface.py", "public", input=words, cwd=folder)
         now = run(sys.executable, PROGRAMS / "surface.py", "all", input=words, cwd=folder)
@@ -38,6 +61,9 @@ def surfaces(commit: str, python: Path) -> tuple[set[str], set[str]]:
 
 def main(ref: str | None = None) -> int:
     """Print what differs; 1 if anything does."""
+    if ref == "--record":
+        record(LAST.commit)
+        return 0
     if not ref and (reason := reason_to_skip(LAST.commit)):
         print(f"skipped: {reason}")
         return 0

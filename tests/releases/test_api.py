@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 import pytest
 
-from tests.releases.api import compare, surfaces
+from tests.releases.api import compare, surfaces, unrecorded_names
+from tests.releases.builds import LAST, reason_to_skip
 from tests.releases.marks import each_release
 from tests.releases.programs.surface import of_call, of_class, of_command
 
@@ -17,6 +18,7 @@ def test_the_public_api_is_kept(release, python_of):
         "dqlite_dbapi.run_transaction takes the keyword deadline",
         "dqlite_dbapi.Cursor.fetchmany exists",
         "dqlite_dbapi.connect takes the URL option timeout",
+        "dqlite_dbapi.connect takes the URL option guard",
         "create_engine takes the URL option begin=immediate",
         "dqlite_node.Node takes the keyword network_latency_ms",
         "dqlite-py sql takes --format csv",
@@ -28,6 +30,12 @@ def test_the_public_api_is_kept(release, python_of):
     }
     broken = compare(before, now)
     assert not broken, "\n".join(broken)
+
+
+def test_the_names_of_the_last_release_are_recorded():
+    if reason := reason_to_skip(LAST.commit):
+        pytest.skip(reason)
+    assert not unrecorded_names(LAST.commit), "run: python -m tests.releases.api --record"
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """Usage: surface.py public|all <WORDS. Prints what a program can rely on, one fact in each line.
 
-WORDS are those of a release's manual. They are tried as options, so that it does not matter how the
-code declares its options. `all` includes the names that are not public.
+WORDS are a release's names from names.txt. They are tried as options, so that it does not
+matter how the code declares its options. `all` includes the names that are not public.
 """
 
 from __future__ import annotations
