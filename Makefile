@@ -76,7 +76,7 @@ clean: ## remove what the other targets made
 
 ##@ Releases
 
-release-check: ready-environment ## run all that a release needs, or what has not passed yet (three hours; ARGS=--list, ARGS=--full)
+release-check: ready-environment ## run all that a release needs, or what has not passed yet (four hours; ARGS=--list, ARGS=--full)
 	@$(run) .ci/release_check.py $(ARGS)
 
 api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
@@ -214,7 +214,10 @@ soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and l
 bench: ready-test ready-disks ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
 	@$(run) benchmarks/run.py $(ARGS)
 
-figures: ready-test ready-disks ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
+regressions: ready-test ready-disks ## the benchmark beside the last release; fails if a row has lost more than 15 % (ARGS="--case KEY")
+	@$(run) benchmarks/run.py --compare $(ARGS)
+
+figures: ready-test ready-disks ## the figures of bench, written into the tables and pictures of performance.md and benchmarks/README.md
 	@$(run) benchmarks/run.py --page docs/reference/performance.md --page benchmarks/README.md --plots docs/reference/img $(ARGS)
 
 # .ci/bootstrap.sh says what each of these installs.

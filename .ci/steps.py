@@ -135,7 +135,7 @@ def ci_steps() -> list[Step]:
 
 
 def _short_steps(seed: int) -> list[Step]:
-    """Return what a release adds to CI: two hours on two cores.
+    """Return what a release adds to CI: three hours on two cores.
 
     Steps that tend to find faults in the product come first, since a fix invalidates all results.
     """
@@ -173,6 +173,7 @@ def _short_steps(seed: int) -> list[Step]:
         ),
         _make("fuzz MINUTES=0.5", FUZZ, sample="0.5 of 10 minutes each"),
         _make(faulty, MATRIX, name="faulty-build", sample=f"1 of {len(FAULTY_BUILDS)} builds"),
+        _make("regressions", OTHER_TESTS, "--rounds 5"),
         _make("compatibility-all", RELEASES + MANUAL),
         _make("windows", TESTS + WINDOWS),
         _make("test-client DQLITE_NATIVE=off", OTHER_TESTS + WINDOWS),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.contestants import SCRIPTS, baseline_of
 from benchmarks.worlds import World
 
 FREE = World()
@@ -47,6 +49,21 @@ class Case(NamedTuple):
     share: float = 1.0  #: of the rounds that were asked for
     fresh: bool = False  #: a new process for each round
     shrinks: bool = True  #: with --quick `n` is divided by ten
+
+    @property
+    def own_turns(self) -> list[Turn]:
+        """The turns of this project's driver."""
+        return [turn for turn in self.turns if turn.contestant in SCRIPTS]
+
+    def beside(self, checkout: Path) -> Case:
+        """Return the case with only `own_turns`, and the same turns for another checkout."""
+        theirs = (
+            Turn(
+                baseline_of(name), operation, world._replace(checkout=checkout), baseline_of(label)
+            )
+            for name, operation, world, label in self.own_turns
+        )
+        return self._replace(turns=(*self.own_turns, *theirs))
 
 
 def turns(world: World, operation: str, *contestants: str) -> tuple[Turn, ...]:

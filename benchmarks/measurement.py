@@ -5,13 +5,14 @@ from __future__ import annotations
 import statistics
 import time
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from operator import truediv
 from typing import Any, NamedTuple
 
 from benchmarks.comparison import FAILURES, Setup, TurnError, in_parallel, order, start_servers
-from benchmarks.contestants import Contestant
+from benchmarks.contestants import Contestant, with_baselines
 from benchmarks.emulation import LOCAL, Conditions
 from benchmarks.workloads import WORKLOADS
 from benchmarks.worlds import Process, Reply
@@ -24,7 +25,7 @@ POSTGRES = "modelled, PostgreSQL"
 #: Of one side: the rates of the `rounds`, `p99` in seconds, and the `checkpoints` during its turns.
 #: For each operation: `retries`, and as `costs` the growth of `Servers.counters`.
 Figures = dict[str, Any]
-#: By the key of a case: its `error`, or `Figures` by contestant.
+#: By the key of a case: its `error` and whether that is `in_baseline`, or `Figures` by contestant.
 Summary = dict[str, dict[str, Any]]
 
 
@@ -39,7 +40,7 @@ class Case(NamedTuple):
     @property
     def contestants(self) -> tuple[str, ...]:
         """Those who do this work."""
-        usual = (OURS, BASELINE, POSTGRES)
+        usual = (OURS, POSTGRES)
         return (*usual, CONCURRENT) if WORKLOADS[self.workload].tries_concurrent else usual
 
 
@@ -136,19 +137,35 @@ class Side:
 
 def measure(case: Case, setup: Setup) -> dict[str, Any]:
     """Return the case's entry in a `Summary`."""
-    names = [name for name in case.contestants if name in setup.ready]
+    names = [name for name in with_baselines(case.contestants) if name in setup.ready]
+    failed: list[Contestant] = []
+
+    def watched(step: Callable[[str], Any]) -> Callable[[str], Any]:
+        def run(name: str) -> Any:
+            try:
+                return step(name)
+            except FAILURES:
+                failed.append(setup.ready[name])
+                raise
+
+        return run
+
+    def for_all(step: Callable[[str], Any]) -> dict[str, Any]:
+        return dict(zip(names, in_parallel(watched(step), names), strict=True))
+
     try:
         with ExitStack() as stack:
-            sides = in_parallel(lambda name: Side(setup.ready[name], case, setup, stack), names)
-            in_parallel(Side.warm_up, sides)
+            sides = for_all(lambda name: Side(setup.ready[name], case, setup, stack))
+            for_all(lambda name: sides[name].warm_up())
 
-            for _ in range(setup.rounds):
-                for side in sides:
-                    side.turn(setup.seconds or case.seconds)
+            turn = watched(lambda name: sides[name].turn(setup.seconds or case.seconds))
+            for name in names * setup.rounds:
+                turn(name)
 
-            return dict(zip(names, in_parallel(Side.finish, sides), strict=True))
+            return for_all(lambda name: sides[name].finish())
     except FAILURES as error:
-        return {"error": str(error)}
+        in_baseline = bool(failed) and all(each.checkout for each in failed)
+        return {"error": str(error), "in_baseline": in_baseline}
 
 
 def rate(side: Figures) -> float:

@@ -12,7 +12,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -34,6 +34,7 @@ from benchmarks import (
     goals,
     measurement,
     modelled,
+    regressions,
     writers,
 )
 from benchmarks.cases import CASES, Case, Turn, chosen
@@ -67,6 +68,7 @@ class Options(NamedTuple):
     quick: bool
     peers: bool
     baseline: Path | None
+    compare: bool
     directory: str
     disk: str | None
     file_system: str
@@ -81,6 +83,14 @@ class Plan(NamedTuple):
     cells: list[writers.Cell]
     workloads: dict[str, measurement.Case]
     left_out: dict[str, str]
+
+    def only(self, keys: Collection[str]) -> Plan:
+        """Return the plan for some of its cases."""
+        return self._replace(
+            cases=[case for case in self.cases if case.key in keys],
+            cells=[cell for cell in self.cells if cell.key in keys],
+            workloads={key: case for key, case in self.workloads.items() if key in keys},
+        )
 
 
 class Round:
@@ -188,6 +198,12 @@ def _machine(options: Options) -> dict[str, Any]:
     help="Another built checkout, as a further side beside PostgreSQL.",
 )
 @click.option(
+    "--compare",
+    is_flag=True,
+    help="Measure only this checkout and the baseline, by default the last release."
+    " Fail if a row has lost more than 15 %.",
+)
+@click.option(
     "--from-json",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Do not measure; use the figures that --json has saved.",
@@ -206,12 +222,28 @@ def main(
         return
 
     report = json.loads(from_json.read_bytes()) if from_json else _run(Options(**rest))
+    if rest["compare"] or "compared" in report:
+        if pages or plots or "compared" not in report:
+            raise click.UsageError(
+                "a comparison has figures of its own, and writes no pages or plots"
+            )
+        _judge(report)
+        return
     _show(report)
 
     workloads = report["modelled"] | report["commits"]
     if failed := [f"{key}: {each['error']}" for key, each in workloads.items() if "error" in each]:
         raise click.ClickException("\n".join(failed))
     _publish(report, pages, plots)
+
+
+def _judge(report: dict[str, Any]) -> None:
+    """Print the comparison with the baseline, and fail with the rows that do not pass."""
+    rows = list(regressions.rows(report))
+    _console().print(regressions.render(rows))
+    _show_absent_and_machine(report)
+    if failed := [f"{row.key} ({row.label}) {row.remark}" for row in rows if row.has_failed]:
+        raise click.ClickException("\n".join([f"{len(failed)} of {len(rows)} rows fail:", *failed]))
 
 
 def _list_cases() -> None:
@@ -239,48 +271,71 @@ def _plan(options: Options) -> Plan:
         keys += [key for key, case in (cells | workloads).items() if case.conditions.emulates_disk]
         left_out = dict.fromkeys(keys, f"its emulated disk needs {missing}")
 
-    return Plan(
-        [case for case in cases if case.key not in left_out],
-        [cell for key, cell in cells.items() if key not in left_out],
-        {key: case for key, case in workloads.items() if key not in left_out},
-        left_out,
-    )
+    plan = Plan(cases, list(cells.values()), workloads, left_out)
+    return plan.only({*(case.key for case in cases), *cells, *workloads} - left_out.keys())
+
+
+def _compared(plan: Plan) -> dict[str, list[str]]:
+    """Return the labels that `--compare` measures, by the keys of all chosen cases."""
+    labels = {case.key: [turn.label for turn in case.own_turns] for case in plan.cases}
+    for key, case in ({cell.key: cell for cell in plan.cells} | plan.workloads).items():
+        labels[key] = [name for name in case.contestants if name not in contestants.FOREIGN]
+    return labels | {key: ["all"] for key in plan.left_out}
+
+
+def _baseline(options: Options) -> Path | None:
+    """Return the other checkout, if the run has one."""
+    try:
+        if options.baseline is None:
+            return regressions.last_release() if options.compare else None
+        contestants.check_baseline(options.baseline)
+    except contestants.AbsentError as error:
+        raise click.BadParameter(str(error), param_hint="--baseline") from error
+    return options.baseline
 
 
 def _build(
-    plan: Plan, options: Options
+    plan: Plan, options: Options, checkout: Path | None
 ) -> tuple[dict[str, contestants.Contestant], dict[str, str]]:
     """Return the contestants that are ready for these cases, and why the others are absent."""
     names = {turn.contestant for case in plan.cases for turn in case.turns}
-    names.update(*(each.contestants for each in (*plan.cells, *plan.workloads.values())))
-    names.difference_update(() if options.peers else contestants.FOREIGN)
+    for each in (*plan.cells, *plan.workloads.values()):
+        names.update(each.contestants)
+        if options.compare:
+            names.update(contestants.with_baselines(each.contestants))
+    names.update((writers.BASELINE, measurement.BASELINE) if plan.workloads else [writers.BASELINE])
+    names.difference_update(() if options.peers and not options.compare else contestants.FOREIGN)
+
     contestants.BUILT.mkdir(exist_ok=True)
-
-    if options.baseline is not None:
-        names.add(writers.BASELINE)
-        try:
-            contestants.check_baseline(options.baseline)
-        except contestants.AbsentError as error:
-            raise click.BadParameter(str(error), param_hint="--baseline") from error
-
-    return contestants.build(
-        [name for name in contestants.NAMES if name in names], options.baseline
-    )
+    return contestants.build([name for name in contestants.NAMES if name in names], checkout)
 
 
 def _run(options: Options) -> dict[str, Any]:
     """Measure, and return the report. It is saved after each case."""
     plan = _plan(options)
-    ready, absent = _build(plan, options)
-    report = {"machine": _machine(options), "absent": absent | plan.left_out, **_no_figures()}
+    checkout = _baseline(options)
+    report = {"machine": _machine(options), **_no_figures()}
+    if options.compare and checkout is not None:
+        report |= {"compared": _compared(plan), "repeated": _no_figures()}
+        report["machine"]["baseline"] = checkout.name
+        plan = plan._replace(cases=[case.beside(checkout) for case in plan.cases])
+
+    ready, absent = _build(plan, options, checkout)
+    report["absent"] = absent | plan.left_out
     _save(report, options.json_path)
 
-    try:
-        with closing(_results(plan, ready, options)) as results:
+    def measure_into(sections: dict[str, Any], part: Plan) -> None:
+        with closing(_results(part, ready, options)) as results:
             for section, key, result in results:
-                report[section][key] = result
+                sections[section][key] = result
                 _save(report, options.json_path)
                 _show_comparisons(_console(stderr=True), _no_figures() | {section: {key: result}})
+
+    try:
+        measure_into(report, plan)
+        if options.compare:  # among so many rows, some lose by chance
+            lost = {row.key for row in regressions.rows(report) if row.has_lost}
+            measure_into(report["repeated"], plan.only(lost))
     except KeyboardInterrupt:
         click.echo("stopped; what was measured so far follows", err=True)
     return report
@@ -381,7 +436,11 @@ def _show(report: dict[str, Any]) -> None:
         console.print(figures.render(report["cases"]))
         console.print(goals.render(report["goals"]))
     _show_comparisons(console, report)
+    _show_absent_and_machine(report)
 
+
+def _show_absent_and_machine(report: dict[str, Any]) -> None:
+    console = _console()
     failed = {each for cell in report["writers"].values() for each in cell["absent"].items()}
     for name, reason in (*report["absent"].items(), *sorted(failed)):
         console.print(f"absent: {name}: {reason}")

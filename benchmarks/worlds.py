@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import dqlite_dbapi
-from benchmarks.contestants import Contestant
+from benchmarks.contestants import Contestant, python_of
 from benchmarks.contestants.harness import tables
 from benchmarks.emulation import FLUSH, Conditions, Emulation
-from benchmarks.processes import processor_clock
+from benchmarks.processes import companion, processor_clock
 from dqlite_node import LocalCluster
 from tests.support.plain import plain
 
@@ -35,6 +35,7 @@ class World(NamedTuple):
     functions: tuple[str, ...] = ()  #: in Python, that the members load
     slow_disk: bool = False  #: emulated, with a flush of 2 ms
     patient: bool = False  #: clients that keep all processors busy cause no election
+    checkout: Path | None = None  #: of the members, if that is not this one
 
 
 class Places(NamedTuple):
@@ -140,21 +141,31 @@ class Arena:
         if world.slow_disk:
             self._emulate_disks(Path(folder).resolve(), places.file_system)
 
-        cluster = LocalCluster(
-            world.members,
-            directory=folder,
-            dialer=world.dialer,
-            functions=world.functions,
-            launcher=plain() if world.plain else (),
-            **(PATIENT if world.patient else {}),
-        )
-        with pinned(self._processors):
-            self._stack.enter_context(cluster)
+        self.addresses, pids = self._start_members(world, Path(folder).resolve())
+        clocks = " ".join(str(processor_clock(pid)) for pid in pids)
+        self._environment = {"MEMBER_CLOCKS": clocks, "DATA": str(parent.resolve())}
 
-        leader = cluster.wait_leader()
-        self.addresses = sorted(cluster.addresses, key=lambda address: address != leader)
-        clocks = " ".join(map(str, member_clocks(cluster)))
-        self._environment = {"MEMBER_CLOCKS": clocks, "DATA": str(parent)}
+    def _start_members(self, world: World, folder: Path) -> tuple[list[str], list[int]]:
+        """Return their addresses, the leader's first, and their process ids."""
+        keywords = {
+            "members": world.members,
+            "directory": str(folder),
+            "dialer": world.dialer,
+            "functions": world.functions,
+            "launcher": plain() if world.plain else (),
+            **(PATIENT if world.patient else {}),
+        }
+        with pinned(self._processors):
+            host = companion(*python_of(world.checkout), "-m", "benchmarks.local_host")
+        self._stack.enter_context(host)
+
+        assert host.stdout is not None
+        print(json.dumps(keywords), file=host.stdin, flush=True)
+        if not (reply := host.stdout.readline()):
+            self.close()
+            raise OSError("the members did not start")
+        addresses, pids = json.loads(reply)
+        return addresses, pids
 
     def _emulate_disks(self, folder: Path, file_system: str) -> None:
         conditions = Conditions(flush_time=FLUSH.flush_time)

@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 from benchmarks.comparison import FAILURES, Setup, TurnError, in_parallel, order, start_servers
+from benchmarks.contestants import with_baselines
 from benchmarks.emulation import Conditions
 from benchmarks.servers import Servers
 from benchmarks.worlds import Process, Reply
@@ -135,7 +136,7 @@ class Clients:
     def __init__(self, processes: Sequence[Process], servers: Servers, max_clients: int) -> None:
         self.servers = servers
         self._processes = processes
-        self._is_counted = processes[0].name != C
+        self._is_counted = processes[0].name not in with_baselines([C])
         self._made = 0
         if self._is_counted:
             order(processes[0], "prepare")
@@ -197,7 +198,7 @@ class Stage:
 
     def measure(self, cell: Cell) -> dict[str, Any]:
         """Run all rounds of a cell, and return its summary."""
-        names = [*cell.contestants, BASELINE] if OURS in cell.contestants else cell.contestants
+        names = with_baselines(cell.contestants)
         turns: dict[str, list[dict[str, float]]] = defaultdict(list)
 
         def for_each(step: Callable[[str], None]) -> None:
@@ -235,7 +236,7 @@ class Stage:
         )
 
         processes = []
-        for number in range(1 if name == C else PROCESSES):
+        for number in range(1 if name in with_baselines([C]) else PROCESSES):
             environment = {
                 **servers.login,
                 "MEMBER_CLOCKS": "",
@@ -269,7 +270,7 @@ def summarise(
         for name, found in turns.items()
         if name not in absent
     }
-    missing = {name: absent[name] for name in (*cell.contestants, BASELINE) if name in absent}
+    missing = {name: absent[name] for name in with_baselines(cell.contestants) if name in absent}
     return {**cell._asdict(), "contestants": medians, "absent": missing}
 
 
@@ -363,7 +364,7 @@ def _service_rows(summary: Summary) -> Iterator[list[str]]:
 def _sleeper_rows(summary: Summary) -> Iterator[list[str]]:
     """Rows for `SLEEPER_HEADS`."""
     for name, each in figures_of(summary, SLEEPER_CELL).items():
-        if name == BASELINE:  # it has a table of its own
+        if name not in LABELS:  # the baseline has a table of its own
             continue
         numbers = each["longest"] * 1e3, each["repeated"], each["rate"]
         yield [LABELS[name], *(f"{number:,.0f}" for number in numbers)]

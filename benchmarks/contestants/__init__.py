@@ -185,10 +185,36 @@ def _modelled(kind: str, *drivers: str, checkout: Path | None = None) -> tuple[s
     return (*python_of(checkout, "uvloop", *drivers), "-m", "benchmarks.workloads.client", kind)
 
 
+def _script_of(script: str, kind: str) -> Callable[[Path], tuple[str, ...]]:
+    return lambda checkout: (*python_of(checkout), str(FOLDER / script), kind)
+
+
+def baseline_of(name: str) -> str:
+    """Return the name or label under which the other checkout does the same work."""
+    return f"{name}, baseline"
+
+
+def with_baselines(names: Sequence[str]) -> list[str]:
+    """Return these contestants, each followed by its counterpart of the other checkout, if any."""
+    return [each for name in names for each in (name, baseline_of(name)) if each in NAMES]
+
+
 def _own(script: str, kind: str) -> Callable[[], tuple[str, ...]]:
     return lambda: (sys.executable, str(FOLDER / script), kind)
 
 
+#: The scripts that run this project's driver, each with its argument.
+SCRIPTS = {
+    "ordinary work": ("ordinary.py", "driver"),
+    "writers": ("writers.py", "driver"),
+    "writers, concurrent": ("writers.py", "concurrent"),
+    "website": ("website.py", "members"),
+    "script": ("directory.py", "driver"),
+    "driver": ("dbapi.py", "driver"),
+    "driver, linearizable": ("dbapi.py", "linearizable"),
+    "driver asyncio": ("aio.py", "driver"),
+    "driver SQLAlchemy": ("alchemy.py", "driver"),
+}
 _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "C": _floor,
     "raw Python": _own("raw.py", "socket"),
@@ -201,26 +227,20 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "pysqlite SQLAlchemy, in memory": _own("alchemy.py", "sqlite3"),
     "ordinary work, in memory": _own("ordinary.py", "sqlite3"),
     "ordinary work, in memory, with round trips": _own("ordinary.py", "distant"),
-    "ordinary work": _own("ordinary.py", "driver"),
     "modelled": lambda: _modelled("driver"),
     "modelled, concurrent": lambda: _modelled("concurrent"),
     "modelled, PostgreSQL": lambda: _modelled("postgres", PSYCOPG, "asyncpg"),
-    "writers": _own("writers.py", "driver"),
-    "writers, concurrent": _own("writers.py", "concurrent"),
     "writers, PostgreSQL": _postgres_writers,
     "website, on a file": _own("website.py", "file"),
-    "website": _own("website.py", "members"),
     "script, on a file": _own("directory.py", "sqlite3"),
-    "script": _own("directory.py", "driver"),
-    "driver": _own("dbapi.py", "driver"),
-    "driver, linearizable": _own("dbapi.py", "linearizable"),
-    "driver asyncio": _own("aio.py", "driver"),
-    "driver SQLAlchemy": _own("alchemy.py", "driver"),
+    **{name: _own(*script) for name, script in SCRIPTS.items()},
 }
 #: Those that run the driver of another checkout.
 _BASELINES: dict[str, Callable[[Path], tuple[str, ...]]] = {
     "modelled, baseline": lambda path: _modelled("driver", checkout=path),
-    "writers, baseline": lambda path: (*python_of(path), str(FOLDER / "writers.py"), "driver"),
+    "modelled, concurrent, baseline": lambda path: _modelled("concurrent", checkout=path),
+    "C, baseline": lambda _: _floor(),  # only its members differ
+    **{baseline_of(name): _script_of(*script) for name, script in SCRIPTS.items()},
 }
 NAMES = (*_COMMANDS, *_BASELINES)
 FOREIGN = (

@@ -256,8 +256,8 @@ def test_case_keys_are_unique_and_cases_use_exactly_the_known_contestants() -> N
     assert len({each.key for each in cases.CASES}) == len(cases.CASES)
     taking_part = {turn.contestant for each in cases.CASES for turn in each.turns}
     taking_part.update(*(cell.contestants for cell in writers.CELLS))
-    taking_part.update(*(each.contestants for each in modelled.CASES.values()), [writers.BASELINE])
-    assert taking_part == set(contestants.NAMES)
+    taking_part.update(*(each.contestants for each in modelled.CASES.values()))
+    assert set(contestants.with_baselines(list(taking_part))) == set(contestants.NAMES)
     assert all(len({turn.label for turn in each.turns}) == len(each.turns) for each in cases.CASES)
 
 
