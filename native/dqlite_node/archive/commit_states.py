@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from dqlite_dbapi import Connection, Options
 from dqlite_dbapi.backup.snapshot import FileSink
 from dqlite_dbapi.util.time_format import format_time
-from dqlite_dbapi.wire.log import PAGE, Transaction, listed_pages
+from dqlite_dbapi.wire.log import PAGE, Kind, Transaction, listed_pages
 from dqlite_node.archive.database_builder import BATCH_PAGES, Builder
 from dqlite_node.archive.history_reader import MemberHistory
 from dqlite_node.archive.restore import NeverExisted, member_histories, microseconds, try_each
@@ -32,6 +32,7 @@ class CommitStates(NamedTuple):
     `time`: of the commit, for display. `time_before`: the value of `--at` that leads to it.
     `is_single`: its log entry is known to have no other commit; else the files may differ by more.
     `stamp`: its timestamp in the log, which is the same on every member.
+    `kind` and `rows`: what its log entry says that it did, see `Transaction`.
     """
 
     before: Path
@@ -40,6 +41,8 @@ class CommitStates(NamedTuple):
     time_before: str
     is_single: bool
     stamp: int
+    kind: Kind
+    rows: int
 
 
 class _Commit(NamedTuple):
@@ -75,6 +78,8 @@ def first_commit_after(
             time_before=show_stamp(timeline, at - 1),
             is_single=commit.last.is_single,
             stamp=at,
+            kind=commit.last.kind,
+            rows=commit.last.rows,
         )
         if commit.last.removes:
             raise NeverExisted(

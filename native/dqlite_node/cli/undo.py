@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING
 
@@ -21,7 +21,9 @@ from dqlite_node.cli.time_format import is_relative
 
 if TYPE_CHECKING:
     from dqlite_node.archive.commit_states import CommitStates
+    from dqlite_node.undo.apply import Outcome
     from dqlite_node.undo.changes import Changes
+    from dqlite_node.undo.doubts import Doubt
     from dqlite_node.undo.plan import Plan
 
 
@@ -75,14 +77,16 @@ def undo(url: Options, at: str, names: Sequence[str], new_keys: bool, yes: bool)
 
         plan = _show_plan(url, commit, changes, names)
         if plan.tables:
+            shown: list[Doubt] = []
             if not yes:
+                shown = _show_doubts(url, plan, new_keys)
                 _confirm()
             elif is_relative(at):
                 raise click.UsageError(
                     f"nothing was undone: {at!r} may mean another commit in each run; to undo this"
                     f" one with --yes, pass {shell_words('--at', commit.time_before)}"
                 )
-            _apply(url, plan, new_keys)
+            _apply(url, plan, new_keys, shown)
 
 
 @contextmanager
@@ -98,7 +102,7 @@ def _explaining_sqlite_errors() -> Iterator[None]:
 
 
 def _show_plan(url: Options, commit: CommitStates, changes: Changes, names: Sequence[str]) -> Plan:
-    from dqlite_node.undo import apply, records, report, triggers
+    from dqlite_node.undo import apply, doubts, records, report, triggers
     from dqlite_node.undo.errors import Refused
     from dqlite_node.undo.plan import make_plan, ordinary_tables
 
@@ -114,16 +118,59 @@ def _show_plan(url: Options, commit: CommitStates, changes: Changes, names: Sequ
         say(f"dqlite-py: {doubt}; the undo reverses them all in the named tables", err=True)
 
     with closing(apply.connect(url)) as live:
-        plan = make_plan(changes, commit.stamp, names, records.read(live, "main"))
+        recorded = records.read(live, "main")
+    plan = make_plan(changes, commit.stamp, names, recorded, (commit.kind, commit.rows))
 
-    undone = {each.table for each in plan.records if each.stamp == plan.stamp}
+    undone = {each.table: each for each in plan.records if each.stamp == plan.stamp}
     for name, table in tables.items():
-        if name not in plan.tables:
+        if name in undone and undone[name].has_left_rows:
+            say(f"skipping {table.name}: already undone in part")
+            _warn(
+                f"some rows of {table.name!r} were left, and may still contain the mistake; copy"
+                " their old values back from the file that `dqlite-py restore URL FILE"
+                f" {shell_words('--at', commit.time_before)}` writes"
+            )
+        elif name not in plan.tables:
             reason = "already undone" if name in undone else "not named with --table"
             say(f"skipping {table.name}: {reason}")
     for name in triggers.irreversible_tables(changes):
         say(f"skipping {name}: the commit changed this virtual table, so repair it with SQL")
+    for index in plan.indexes:
+        say(f"{index.table.name}: triggers set back this full-text index, and the undo checks it")
+    for each in doubts.migrations(plan):
+        _warn(*each)
     return plan
+
+
+def _warn(text: str, rows: Iterable[str] = ()) -> None:
+    say(f"dqlite-py: warning: {text}", err=True)
+    for row in rows:
+        say(f"  {row}", err=True)
+
+
+def _show_doubts(url: Options, plan: Plan, new_keys: bool) -> list[Doubt]:
+    """Warn of what the undo would find in the present rows, and return the doubts."""
+    from dqlite_node.undo import apply
+    from dqlite_node.undo.errors import Refused
+
+    with closing(apply.connect(url)) as live:
+        with progress("check later changes", "rows", stays=False) as advance:
+            apply.upload(live, plan, advance)
+        try:
+            outcomes = apply.prepare(live, plan, new_keys=new_keys).values()
+        except Refused as error:  # the user can still remove the cause before answering
+            _warn(f"the undo would be refused: {error.reason}; {error.hint}")
+            return []
+
+    for outcome in outcomes:
+        if outcome.left:
+            _warn(
+                f"the undo leaves {len(outcome.left):,} of the rows of {outcome.table.name!r},"
+                " which have changed since; if a later commit repeated the mistake, undo that first"
+            )
+        for doubt in outcome.doubts:
+            _warn(*doubt)
+    return [doubt for outcome in outcomes for doubt in outcome.doubts]
 
 
 def _confirm() -> None:
@@ -133,9 +180,9 @@ def _confirm() -> None:
         raise click.ClickException("nothing was undone")
 
 
-def _apply(url: Options, plan: Plan, new_keys: bool) -> None:
+def _apply(url: Options, plan: Plan, new_keys: bool, shown: Sequence[Doubt]) -> None:
     from dqlite_node.archive.commit_states import last_entry, time_before_commit
-    from dqlite_node.undo import apply, report
+    from dqlite_node.undo import apply
 
     # Connecting only now, the command holds nothing that a failover could end during the question.
     with closing(apply.connect(url)) as live:
@@ -150,18 +197,35 @@ def _apply(url: Options, plan: Plan, new_keys: bool) -> None:
                 error.hint = "run the command again: it never undoes a commit twice"
             raise
 
-    say("undone:")
-    for outcome in outcomes:
-        for line in report.result(plan.changes.past, outcome):
-            say(line)
-    if any(outcome.new_keys for outcome in outcomes):
-        say("declared foreign keys follow the new keys; references without a declaration do not")
-    if names := [outcome.table.name for outcome in outcomes if outcome.left]:
-        tables = ", ".join(map(repr, names))
-        say(f"dqlite-py: check the left rows of {tables}: they may contain the mistake", err=True)
+    has_changed = any(outcome.has_changed for outcome in outcomes)
+    say("undone:" if has_changed else "nothing was undone:")
+    _show_outcomes(plan, outcomes, shown)
+    if not has_changed:
+        return  # there is no commit to take back
 
     try:
         time = time_before_commit(url, entry)
         say(f"to take this back, run undo with {shell_words('--at', time)}")
     except Error as error:
         say(f"dqlite-py: the undo is committed, but its time is unknown: {error.message}", err=True)
+
+
+def _show_outcomes(plan: Plan, outcomes: Sequence[Outcome], shown: Sequence[Doubt]) -> None:
+    from dqlite_node.undo import report
+
+    for outcome in outcomes:
+        for line in report.result(plan.changes.past, outcome):
+            say(line)
+    if any(outcome.new_keys for outcome in outcomes):
+        say("declared foreign keys follow the new keys; references without a declaration do not")
+
+    for outcome in outcomes:
+        if outcome.left:
+            first = "take this undo back, " if outcome.has_changed else ""
+            _warn(
+                f"check the left rows of {outcome.table.name!r}: they may contain the mistake. If a"
+                f" later commit repeated it, {first}undo that commit, and run this command again"
+            )
+        for doubt in outcome.doubts:
+            if doubt not in shown:
+                _warn(*doubt)

@@ -11,10 +11,13 @@ import dqlite_dbapi
 from dqlite_dbapi import Connection, IntegrityError, Options
 from dqlite_dbapi.backup.schema_stubs import Definition
 from dqlite_dbapi.util.escaping import shortened
-from dqlite_node.undo import keys, records, references, rows, triggers
+from dqlite_node.undo import doubts, keys, records, references, rows, triggers
 from dqlite_node.undo.changes import Progress
+from dqlite_node.undo.doubts import Doubt
 from dqlite_node.undo.errors import Refused
+from dqlite_node.undo.indexes import Index
 from dqlite_node.undo.plan import Plan
+from dqlite_node.undo.records import Record
 from dqlite_node.undo.references import ForeignKey
 from dqlite_node.undo.tables import Table
 
@@ -33,6 +36,12 @@ class Outcome:
     new_keys: dict[int, int] = field(default_factory=dict)  #: by the old ones
     is_renumbered: bool = False  #: it has new keys, be they its own or those of its parents
     lost_children: set[str] = field(default_factory=set)  #: tables that referred to its left rows
+    doubts: list[Doubt] = field(default_factory=list)
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether the undo wrote any row."""
+        return bool(self.restored or self.removed or self.reverted)
 
 
 def connect(url: Options | str) -> Connection[Any]:
@@ -56,6 +65,30 @@ def upload(live: Connection[Any], plan: Plan, progress: Progress) -> None:
         for count in rows.upload(live, plan.changes.past, table):
             done += count
             progress(done, total)
+    for index in plan.indexes:
+        for _ in rows.upload(live, plan.changes.past, index.entries, "kind != 'deleted'"):
+            progress(done, total)
+
+
+def prepare(live: Connection[Any], plan: Plan, *, new_keys: bool) -> dict[str, Outcome]:
+    """Find the left rows, new keys and doubts of the uploaded changes, by folded table names.
+
+    It changes only temporary tables, and can run once for each upload. Raises `Refused`.
+    """
+    _check_definitions(live, plan)
+    foreign_keys = references.foreign_keys(live, "main")
+    outcomes = {
+        name: Outcome(table, rows.mark_left(live, table)) for name, table in plan.tables.items()
+    }
+    _move_taken_keys(live, plan, outcomes, foreign_keys, is_allowed=new_keys)
+
+    for outcome in outcomes.values():
+        table = outcome.table
+        outcome.doubts += doubts.doubled_rows(live, plan, table)
+        outcome.doubts += doubts.work_on_reused_keys(live, plan, table, foreign_keys)
+        if outcome.new_keys:
+            outcome.doubts += doubts.children_of_earlier_undos(live, plan, table, foreign_keys)
+    return outcomes
 
 
 def reverse(live: Connection[Any], plan: Plan, *, new_keys: bool) -> list[Outcome]:
@@ -65,22 +98,23 @@ def reverse(live: Connection[Any], plan: Plan, *, new_keys: bool) -> list[Outcom
     """
     if records.read(live, "main") != plan.records:
         raise Refused("another undo has run meanwhile", "run the command again")
-    schema = _checked_schema(live, plan)
-    foreign_keys = references.foreign_keys(live, "main")
-    outcomes = {
-        name: Outcome(table, rows.mark_left(live, table)) for name, table in plan.tables.items()
-    }
+    outcomes = prepare(live, plan, new_keys=new_keys)
+    schema = _schema(live)
+    definitions = {each.sql for each in schema}  # an index may have been dropped since
+    indexes = [each for each in plan.indexes if each.entries.definition in definitions]
+    sizes = [index.size(live) for index in indexes]
 
     with triggers.suspended(live, schema, plan.tables):
         # Inserted rows go first, since they may have the keys or unique values of the others.
         for outcome in reversed(outcomes.values()):
             outcome.removed = rows.remove_inserted(live, outcome.table)
-        _move_taken_keys(live, plan, outcomes, foreign_keys, is_allowed=new_keys)
         for outcome in outcomes.values():
             _write_old_values(live, outcome)
 
-    for key in foreign_keys:
+    for key in references.foreign_keys(live, "main"):
         _check_parents(live, plan, key, outcomes)
+    for index, size in zip(indexes, sizes, strict=True):
+        _check_index(live, index, size, outcomes)
     _record(live, plan, outcomes)
     _count_as_bulk(live)
     return list(outcomes.values())
@@ -92,14 +126,16 @@ def _count_as_bulk(live: Connection[Any]) -> None:
     live.executemany("INSERT INTO dqlite_undo_padding VALUES (?)", [(0,)] * _BULK_ROWS)
 
 
-def _checked_schema(live: Connection[Any], plan: Plan) -> list[Definition]:
+def _schema(live: Connection[Any]) -> list[Definition]:
     query = "SELECT type, name, tbl_name, sql FROM main.sqlite_master ORDER BY rowid"
-    schema = [Definition(*row) for row in live.execute(query)]
-    definitions = {each.sql for each in schema}
+    return [Definition(*row) for row in live.execute(query)]
+
+
+def _check_definitions(live: Connection[Any], plan: Plan) -> None:
+    definitions = {each.sql for each in _schema(live)}
     for table in plan.tables.values():
         if table.definition not in definitions:
             raise Refused(f"the table {table.name!r} has been altered or dropped since")
-    return schema
 
 
 def _move_taken_keys(
@@ -166,18 +202,36 @@ def _check_parents(
         outcomes[key.parent].lost_children.add(outcomes[key.child].table.name)
 
 
+def _check_index(
+    live: Connection[Any], index: Index, size_before: int, outcomes: dict[str, Outcome]
+) -> None:
+    sources = [outcome for name, outcome in outcomes.items() if name in index.sources]
+    has_removed = any(each.removed for each in sources)
+    left = sum(len(each.left) for each in sources)  # their entries rightly stay as they are
+    if index.wrong_entries(live, size_before, has_removed=has_removed) > left:
+        text = f"triggers have not set back all of the full-text index {index.table.name!r}"
+        sources[0].doubts.append(Doubt(f"{text}; {index.remedy}"))
+
+
 def _record(live: Connection[Any], plan: Plan, outcomes: dict[str, Outcome]) -> None:
     """Record this undo. If the commit was an undo itself, reverse what that recorded."""
-    for name, outcome in outcomes.items():
-        records.add(live, records.Record(plan.stamp, name, outcome.is_renumbered))
+    # A table in which all rows were left can be undone later, such as after a newer commit.
+    changed = {name: outcome for name, outcome in outcomes.items() if outcome.has_changed}
+    for name, outcome in changed.items():
+        records.add(live, Record(plan.stamp, name, outcome.is_renumbered, bool(outcome.left)))
 
-    before = records.read(plan.changes.past, "pre")
-    after = records.read(plan.changes.past, "post")
-    for record in before - after:
-        if record.table in outcomes:
-            has_new_keys = record.has_new_keys or outcomes[record.table].is_renumbered
-            records.add(live, record._replace(has_new_keys=has_new_keys))
-    for record in after - before:
-        # If restored rows are left, a second undo of the first commit would double them.
-        if record.table in outcomes and not outcomes[record.table].left:
+    before = {each.token: each for each in records.read(plan.changes.past, "pre")}
+    after = {each.token: each for each in records.read(plan.changes.past, "post")}
+    for token, record in (before | after).items():
+        if record.table not in changed or (token in before and token in after):
+            continue
+        outcome = changed[record.table]
+        if token in before:
+            has_new_keys = record.has_new_keys or outcome.is_renumbered
+            has_left_rows = record.has_left_rows or bool(outcome.left)
+            records.add(live, Record(record.stamp, record.table, has_new_keys, has_left_rows))
+        elif outcome.left:
+            # A second undo of the first commit would double the restored rows that are left.
+            records.note_left_rows(live, record)
+        else:
             records.remove(live, record)

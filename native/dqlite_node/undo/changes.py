@@ -42,8 +42,8 @@ def compare(before: Path, after: Path, progress: Progress) -> Iterator[Changes]:
     if differing := set(schema) ^ set(_read_schema(after)):
         raise Refused(
             f"the commit changed the schema ({min(each.name for each in differing)!r})",
-            "`dqlite-py restore --at TIME` gets back the whole database, or with --table a dropped"
-            " table",
+            "copy old values back from the file that `dqlite-py restore URL FILE --at TIME` writes;"
+            " `restore` also gets back the whole database, or with --table a dropped table",
         )
 
     with closing(sqlite3.connect(before.with_suffix(".changes"), isolation_level=None)) as past:

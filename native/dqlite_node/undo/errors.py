@@ -12,3 +12,4 @@ class Refused(OperationalError):
 
     def __init__(self, reason: str, hint: str = _BY_HAND) -> None:
         super().__init__(f"nothing was undone: {reason}", hint=hint)
+        self.reason = reason

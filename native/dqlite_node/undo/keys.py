@@ -92,7 +92,7 @@ def renumber(
     Returns the folded names of the tables in which a key has changed, or a column that is referred
     to. Raises `Refused` if a row that is not staged would have to follow.
     """
-    mapping = f"{table.staging}_keys"
+    mapping = table.moved_keys
     live.execute(f"CREATE TEMP TABLE {mapping} (taken INTEGER PRIMARY KEY, free INTEGER)")
     live.executemany(f"INSERT INTO {mapping} VALUES (?, ?)", moves.items())
     taken = {b"%d" % key for key in moves}

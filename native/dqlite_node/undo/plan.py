@@ -10,11 +10,14 @@ from typing import NamedTuple
 from dqlite_dbapi.backup.schema_stubs import BUILT_IN_COLLATIONS
 from dqlite_dbapi.sql.identifiers import fold
 from dqlite_dbapi.util.escaping import shell_words
+from dqlite_dbapi.wire.log import Kind
 from dqlite_node.undo import references, triggers
 from dqlite_node.undo.changes import Changes
 from dqlite_node.undo.errors import Refused
+from dqlite_node.undo.indexes import Index, changed_indexes
 from dqlite_node.undo.records import Record
 from dqlite_node.undo.references import ForeignKey, Orphans
+from dqlite_node.undo.refills import refilled_tables
 from dqlite_node.undo.tables import Table, all_of
 
 _BUILT_IN = frozenset(map(fold, BUILT_IN_COLLATIONS))
@@ -29,6 +32,8 @@ class Plan(NamedTuple):
     records: set[Record]  #: the earlier undos that the plan takes into account
     orphans_before: dict[ForeignKey, Orphans]  #: these lacked a parent anyway, and may do so again
     orphans_after: dict[ForeignKey, Orphans]  #: these outlived a parent that the commit deleted
+    indexes: list[Index]  #: the full-text indexes that triggers have to set back
+    refilled: set[str]  #: tables whose updated rows may be other rows with the same keys
 
 
 def ordinary_tables(changes: Changes) -> dict[str, Table]:
@@ -37,8 +42,17 @@ def ordinary_tables(changes: Changes) -> dict[str, Table]:
     return {name: table for name, table in changes.tables.items() if name not in shadows}
 
 
-def make_plan(changes: Changes, stamp: int, names: Sequence[str], records: set[Record]) -> Plan:
-    """Plan to undo the named tables, or else all, unless `records` has them. Raises `Refused`."""
+def make_plan(
+    changes: Changes,
+    stamp: int,
+    names: Sequence[str],
+    records: set[Record],
+    logged: tuple[Kind, int] | None = None,
+) -> Plan:
+    """Plan to undo the named tables, or else all, unless `records` has them. Raises `Refused`.
+
+    `logged`: the `kind` and `rows` of the commit's log entry.
+    """
     past = changes.past
     undone = {each.table for each in records if each.stamp == stamp}
     tables = {name: table for name, table in _choose(changes, names).items() if name not in undone}
@@ -68,7 +82,10 @@ def make_plan(changes: Changes, stamp: int, names: Sequence[str], records: set[R
         for key in keys
         if key.parent in tables
     }
-    return Plan(changes, stamp, _parents_first(tables, keys), records, before, after)
+    indexes = list(changed_indexes(changes, tables))
+    refilled = refilled_tables(changes, ordinary_tables(changes), *logged) if logged else set()
+    tables = _parents_first(tables, keys)
+    return Plan(changes, stamp, tables, records, before, after, indexes, refilled)
 
 
 def _choose(changes: Changes, names: Sequence[str]) -> dict[str, Table]:

@@ -18,10 +18,12 @@ from dqlite_node.undo.tables import Table, all_of, identical
 _BATCH_SIZE = 1 << 18
 
 
-def upload(live: Connection[Any], past: sqlite3.Connection, table: Table) -> Iterator[int]:
-    """Copy the staging table to the leader, and yield the number of rows of each batch."""
+def upload(
+    live: Connection[Any], past: sqlite3.Connection, table: Table, condition: str = "1"
+) -> Iterator[int]:
+    """Copy staged rows to the leader, and yield the number of rows of each batch."""
     live.execute(f"CREATE TEMP TABLE {table.create_staging}")
-    for batch in _batches(past.execute(f"SELECT * FROM {table.staging}")):
+    for batch in _batches(past.execute(f"SELECT * FROM {table.staging} WHERE {condition}")):
         with live.transaction():
             for placeholders, rows in groupby(batch, _placeholders):
                 live.executemany(f"INSERT INTO {table.staging} VALUES ({placeholders})", rows)

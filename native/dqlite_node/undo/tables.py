@@ -80,6 +80,11 @@ class Table:
         return quoted(self.name)
 
     @property
+    def moved_keys(self) -> str:
+        """The name of the temporary table with its `taken` keys, and a `free` one for each."""
+        return f"{self.staging}_keys"
+
+    @property
     def stored(self) -> list[Column]:
         """The columns, and the hidden rowid."""
         return [*self.columns, self.rowid] if self.rowid else self.columns

@@ -55,6 +55,11 @@ def _triggers_on(schema: Sequence[Definition], tables: Collection[str]) -> list[
     ]
 
 
+def writing_to(changes: Changes, name: str) -> list[Trigger]:
+    """Return the triggers of changed tables that write to the table with this folded name."""
+    return [each for each in _triggers_on(changes.schema, changes.tables) if name in each.targets]
+
+
 def table_kinds(schema: Sequence[Definition]) -> TableKinds:
     """Return the virtual tables of a schema, and their shadow tables."""
     return TableKinds.of((each.name, each.sql or "") for each in schema if each.kind == "table")
@@ -62,15 +67,13 @@ def table_kinds(schema: Sequence[Definition]) -> TableKinds:
 
 def irreversible_tables(changes: Changes) -> Iterator[str]:
     """Yield the names of the virtual tables with changes that no trigger will reverse."""
-    triggers = _triggers_on(changes.schema, changes.tables)
     for name, virtual in table_kinds(changes.schema).virtual.items():
         if all(virtual.owns(each) is False for each in changes.tables):
             continue
 
         firings = sum(
             changes.tables[each.table].counts.get(_REVERSES[each.event], 0)
-            for each in triggers
-            if name in each.targets
+            for each in writing_to(changes, name)
         )
         # This shadow table has a row for each document of a full-text index.
         documents = changes.tables.get(f"{name}_docsize")

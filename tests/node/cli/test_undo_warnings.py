@@ -1,0 +1,339 @@
+"""`dqlite-py undo` says what it may leave wrong, its remedies work, and harmless work is quiet."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sqlite3
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+import dqlite_dbapi
+from dqlite_dbapi.cli.main import cli
+from dqlite_node import LocalCluster
+from dqlite_node.archive import commit_states
+
+PRODUCTS = """
+CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT UNIQUE, price DEFAULT 5, sold DEFAULT 0);
+INSERT INTO product (name) VALUES ('sofa'), ('bed'), ('desk');
+"""
+SALES = "CREATE TABLE sale (id INTEGER PRIMARY KEY, product REFERENCES product {});"
+REIMPORT = "DELETE FROM product; INSERT INTO product (name) VALUES ('pen'), ('ink')"
+RAISE = "UPDATE product SET price = price * 100"
+USERS = """
+CREATE TABLE user (id INTEGER PRIMARY KEY, name TEXT);
+CREATE TABLE role (user INTEGER REFERENCES user ON DELETE CASCADE, role TEXT);
+INSERT INTO user VALUES (1, 'owner'), (2, 'guest');
+INSERT INTO role VALUES (1, 'admin'), (2, NULL), (2, NULL);
+"""
+ROLES = "SELECT name, role FROM user JOIN role ON user = id ORDER BY 1, 2"
+OLD_ROLES = [("guest", None), ("guest", None), ("owner", "admin")]
+
+
+class Application:
+    """A database, with the command."""
+
+    def __init__(self, url, db):
+        self.url = url
+        self.db = db
+        self.run = db.executescript
+
+    def rows(self, sql):
+        return self.db.execute(sql).fetchall()
+
+    def commit(self, sql):
+        """Run statements in one transaction, and return the time before it."""
+        with self.db.transaction():
+            for statement in sql.split(";"):
+                self.db.execute(statement)
+            entry = commit_states.last_entry(self.db)
+        return commit_states.time_before_commit(dqlite_dbapi.parse_options(self.url), entry)
+
+    def command(self, name, *words, status=0):
+        done = CliRunner().invoke(cli, [name, self.url, *words], catch_exceptions=False)
+        assert done.exit_code == status, done.output
+        return done
+
+    def undo(self, at, *words):
+        return self.command("undo", "--at", at, "--yes", *words)
+
+    def preview(self, at, *words):
+        """Return what the command says on stderr before it asks."""
+        return self.command("undo", "--at", at, *words, status=64).stderr
+
+    def take_back(self, done):
+        return self.undo(shlex.split(done.stdout.splitlines()[-1])[-1])
+
+
+@pytest.fixture(scope="module")
+def member():
+    """A member of its own, since the command reads the history of all databases."""
+    with LocalCluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def app(member, database):
+    url = f"dqlite://{member.addresses[0]}/{database}"
+    with closing(dqlite_dbapi.connect(url, autocommit=True, foreign_keys=True)) as db:
+        yield Application(url, db)
+
+
+class TestLeftRows:
+    def test_undo_that_left_all_rows_can_run_again(self, app):
+        app.run(PRODUCTS)
+        older, newer = app.commit(RAISE), app.commit(RAISE)
+        assert "leaves 3 of the rows of 'product'" in app.preview(older)
+        done = app.undo(older)
+        assert "nothing was undone" in done.stdout
+        assert "to take this back" not in done.stdout
+        assert "repeated it, undo that commit, and run this command again" in done.stderr
+
+        assert not app.undo(newer).stderr + app.undo(older).stderr
+        assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
+
+    def test_undo_that_left_some_rows_can_be_taken_back(self, app):
+        app.run(PRODUCTS)
+        older, newer = app.commit(RAISE), app.commit(f"{RAISE} WHERE id > 1")
+        done = app.undo(older)
+        assert "take this undo back, undo that commit" in done.stderr
+
+        runs = [app.take_back(done), app.undo(newer), app.undo(older), app.undo(older)]
+        assert not any(each.stderr for each in runs)
+        assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
+
+    def test_later_run_names_the_old_values(self, app, tmp_path):
+        app.run(PRODUCTS)
+        older, newer = app.commit(RAISE), app.commit(f"{RAISE} WHERE id > 1")
+        app.undo(older)
+        app.undo(newer)
+        (options,) = re.findall("`dqlite-py restore URL FILE (.*)`", app.undo(older).stderr)
+
+        app.command("restore", str(tmp_path / "old.db"), *shlex.split(options))
+        with closing(sqlite3.connect(tmp_path / "old.db")) as old:
+            rows = old.execute("SELECT price, id FROM product").fetchall()
+        app.db.executemany("UPDATE product SET price = ? WHERE id = ?", rows)
+        assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
+
+    def test_undo_that_was_taken_back_in_part_does_not_count_as_done(self, app):
+        app.run(PRODUCTS)
+        at = app.commit(RAISE)
+        done = app.undo(at)
+        app.run("UPDATE product SET price = 6 WHERE id = 1")
+        app.take_back(done)
+        assert "may still contain the mistake" in app.undo(at).stderr
+
+    def test_records_keep_the_form_that_0_6_0_reads(self, app):
+        app.run(PRODUCTS)
+        at = app.commit(f"DELETE FROM product WHERE id = 3; {RAISE}")
+        app.run(f"{RAISE} WHERE id = 1; INSERT INTO product (name) VALUES ('lamp')")
+        assert "would be refused: other rows have taken" in app.preview(at)
+        app.undo(at, "--new-keys")
+        rows = app.rows("SELECT * FROM dqlite_transactions")
+        assert [(re.sub(rb"\d+", b"N", token), *rest) for token, *rest in rows] == [
+            (b"undo-left:N:product", None, 2**63 - 1),
+            (b"undo:N:product", b"new keys", 2**63 - 1),
+        ]
+
+        app.run("DELETE FROM dqlite_transactions WHERE fence IS NULL")  # as 0.6.0 records it
+        assert "skipping product: already undone\n" in app.undo(at).stdout
+
+
+@pytest.mark.parametrize(
+    ("table", "columns", "step"),
+    [
+        ("alembic_version", "version_num PRIMARY KEY", "UPDATE {} SET version_num = 'b'"),
+        ("revisions", "version_num", "UPDATE {} SET version_num = 'b'"),
+        ("django_migrations", "name", "INSERT INTO {} VALUES ('b')"),
+    ],
+)
+def test_migration_can_stay_applied(app, table, columns, step):
+    app.run(f"{PRODUCTS} CREATE TABLE {table} ({columns}); INSERT INTO {table} VALUES ('a')")
+    at = app.commit(f"{RAISE}; {step.format(table)}")
+    applied = app.rows(f"SELECT * FROM {table}")
+    assert f"sets back '{table}'" in app.preview(at)
+
+    done = app.undo(at)
+    (options,) = re.findall("take back this undo, and pass (.*)", done.stderr)
+    assert not app.take_back(done).stderr + app.undo(at, *shlex.split(options)).stderr
+    assert app.rows(f"SELECT * FROM {table}") == applied
+    assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
+
+
+class TestTableWithoutKey:
+    @pytest.mark.parametrize("is_before", [True, False])
+    @pytest.mark.parametrize("mistake", ["DELETE FROM role", "UPDATE role SET role = 'wrong'"])
+    def test_printed_statement_removes_doubled_rows(self, app, mistake, is_before):
+        app.run(USERS)
+        at = app.commit(mistake)
+        app.run("INSERT INTO role VALUES (2, NULL), (1, 'later'), (1, 'admin')")
+        said = app.preview(at) if is_before else app.undo(at).stderr
+        assert "doubles 2 of the rows of 'role'" in said
+
+        app.run(*re.findall("run this once: (.*)", said))
+        assert not app.undo(at).stderr
+        assert app.rows(ROLES) == [*OLD_ROLES, ("owner", "later")]
+
+    def test_equal_row_that_was_there_before_is_harmless(self, app):
+        app.run(USERS)
+        assert not app.undo(app.commit("DELETE FROM role WHERE rowid = 2")).stderr
+        assert app.rows(ROLES) == OLD_ROLES
+
+    def test_equal_row_that_was_set_back_by_hand_is_not_doubled(self, app):
+        app.run(USERS)
+        at = app.commit("UPDATE role SET role = 'wrong'")
+        app.run("UPDATE role SET role = NULL WHERE rowid = 2")
+        assert "doubles" not in app.undo(at).stderr
+        assert app.rows(ROLES) == OLD_ROLES
+
+    def test_equal_row_of_a_new_parent_is_harmless(self, app):
+        app.run(USERS)
+        at = app.commit("DELETE FROM user")
+        app.run("INSERT INTO user VALUES (1, 'third'); INSERT INTO role VALUES (1, 'admin')")
+        assert "warning" not in app.preview(at, "--new-keys") + app.undo(at, "--new-keys").stderr
+        assert app.rows(ROLES) == [*OLD_ROLES, ("third", "admin")]
+
+
+class TestFullTextIndex:
+    ADD = "INSERT INTO search (rowid, body) VALUES (new.rowid, new.body);"
+    REMOVE = "DELETE FROM search WHERE rowid = old.rowid;"
+    FORGET = "INSERT INTO search (search, rowid, body) VALUES ('delete', old.rowid, old.body);"
+    HIDE = "UPDATE doc SET hidden = 1 WHERE name = 'a'"
+    EDIT = "UPDATE doc SET body = 'pear'"
+    REPLACE = "REPLACE INTO doc VALUES ('a', 'pear', 0)"
+
+    def create(self, app, options, on_update, add=ADD):
+        app.run(f"""
+            CREATE TABLE doc (name TEXT PRIMARY KEY, body, hidden);
+            CREATE VIRTUAL TABLE search USING fts5 (body {options});
+            CREATE TRIGGER added AFTER INSERT ON doc BEGIN {add} END;
+            CREATE TRIGGER changed AFTER UPDATE ON doc {on_update} END;
+            INSERT INTO doc VALUES ('a', 'apple', 0), ('b', 'apple pie', 0)""")
+
+    @pytest.mark.parametrize(
+        ("options", "on_update", "mistake"),
+        [
+            ("", f"WHEN new.hidden BEGIN {REMOVE}", HIDE),
+            ("", f"WHEN new.hidden BEGIN {REMOVE}", f"{HIDE}; INSERT INTO doc VALUES (1, 'x', 0)"),
+            ("", f"WHEN new.body > old.body BEGIN {REMOVE} {ADD}", EDIT),
+            (", content=''", f"WHEN new.hidden BEGIN {FORGET}", HIDE),
+            (", content=doc", f"BEGIN {FORGET} {ADD}", REPLACE),
+        ],
+        ids=["soft delete", "same count", "text", "contentless", "replace"],
+    )
+    def test_remedy_repairs_what_triggers_leave_wrong(self, app, options, on_update, mistake):
+        self.create(app, options, on_update)
+        said = app.undo(app.commit(mistake)).stderr
+        assert "full-text index 'search'" in said
+
+        app.run(*re.findall("run (.*)", said))
+        if "fill it again from 'doc'" in said:
+            app.run("INSERT INTO search (rowid, body) SELECT rowid, body FROM doc")
+        app.run("INSERT INTO search (search, rank) VALUES ('integrity-check', 1)")
+        found = app.rows("SELECT rowid FROM search('apple OR x OR pear')")
+        assert found == app.rows("SELECT rowid FROM doc ORDER BY 1")
+
+    @pytest.mark.parametrize(("options", "remove"), [("", REMOVE), (", content=doc", FORGET)])
+    def test_complete_triggers_get_no_warning(self, app, options, remove):
+        self.create(app, options, f"BEGIN {remove} {self.ADD}")
+        app.run(f"CREATE TRIGGER gone AFTER DELETE ON doc BEGIN {remove} END")
+        app.run("PRAGMA recursive_triggers = ON")
+        insert = "INSERT INTO doc VALUES ('c', 'x', 0)"
+        for mistake in (self.EDIT, self.REPLACE, insert, "DELETE FROM doc"):
+            assert not app.undo(app.commit(mistake)).stderr, mistake
+
+        at = app.commit(insert)
+        app.run("DELETE FROM doc WHERE name = 'c'")
+        assert "full-text" not in app.undo(at).stderr
+
+    def test_entries_may_come_back_with_other_rowids(self, app):
+        add = "INSERT INTO search VALUES (new.body);"
+        remove = "DELETE FROM search WHERE body = old.body;"
+        self.create(app, "", f"BEGIN {remove} {add}", add)
+        app.run(f"CREATE TRIGGER gone AFTER DELETE ON doc BEGIN {remove} END")
+        assert not app.undo(app.commit("DELETE FROM doc WHERE name = 'a'")).stderr
+
+    def test_index_may_be_dropped_since(self, app):
+        self.create(app, "", f"BEGIN {self.REMOVE} {self.ADD}")
+        at = app.commit(self.EDIT)
+        app.run("DROP TRIGGER added; DROP TRIGGER changed; DROP TABLE search")
+        assert not app.undo(at).stderr
+
+
+class TestChildrenUndoneFirst:
+    def test_remedy_returns_them_to_their_parent(self, app):
+        app.run(f"{USERS} DELETE FROM role WHERE user = 2")
+        roles, users = app.commit("DELETE FROM role"), app.commit("DELETE FROM user")
+        app.run("INSERT INTO user (name) VALUES ('third')")
+        app.undo(roles)
+        assert "  role: rowid=1, user=1\n" in app.preview(users, "--new-keys")
+
+        done = app.undo(users, "--new-keys")
+        new_keys = dict(re.findall(r"new key: (\d+) -> (\d+)", done.stdout))
+        for rowid, user in re.findall(r"role: rowid=(\d+), user=(\d+)", done.stderr):
+            app.run(f"UPDATE role SET user = {new_keys[user]} WHERE rowid = {rowid}")
+        assert app.rows(ROLES) == [("owner", "admin")]
+
+    def test_undo_that_ran_before_the_commit_is_harmless(self, app):
+        app.run(USERS)
+        app.undo(app.commit("DELETE FROM role"))
+        at = app.commit("DELETE FROM user")
+        app.run("INSERT INTO user VALUES (1, 'third'); INSERT INTO role VALUES (1, 'own')")
+        assert not app.undo(at, "--new-keys").stderr
+
+    def test_children_of_other_parents_are_harmless(self, app):
+        app.run(USERS)
+        roles = app.commit("DELETE FROM role WHERE user = 1")
+        users = app.commit("DELETE FROM user WHERE id = 2")
+        app.run("INSERT INTO user (name) VALUES ('third')")
+        assert not app.undo(roles).stderr + app.undo(users, "--new-keys").stderr
+        assert app.rows(ROLES) == OLD_ROLES
+
+
+class TestReimport:
+    @pytest.mark.parametrize("action", ["ON DELETE CASCADE", "ON DELETE SET NULL"])
+    def test_later_work_on_reused_keys_is_listed(self, app, action):
+        app.run(f"{PRODUCTS} {SALES.format(action)} INSERT INTO sale VALUES (1, 1), (2, 1), (3, 3)")
+        old = app.rows("SELECT * FROM product"), app.rows("SELECT * FROM sale")
+        at = app.commit(REIMPORT)
+        app.run("INSERT INTO sale VALUES (7, 2); UPDATE product SET sold = 1 WHERE name = 'ink'")
+        listed = "new ones:\n  product: id=2\n  sale: id=7, product=2\n"
+        assert listed in app.preview(at)
+        assert app.undo(at).stderr.endswith(listed)
+
+        app.run("DELETE FROM sale WHERE id = 7; UPDATE product SET sold = 0 WHERE id = 2")
+        assert (app.rows("SELECT * FROM product"), app.rows("SELECT * FROM sale")) == old
+
+    def test_children_from_before_the_commit_are_harmless(self, app):
+        app.run(f"{PRODUCTS} {SALES.format('')} INSERT INTO sale VALUES (1, 1)")
+        app.run("PRAGMA foreign_keys = OFF")
+        assert not app.undo(app.commit(REIMPORT)).stderr
+
+    @pytest.mark.parametrize(
+        ("setup", "mistake"),
+        [
+            ("", "UPDATE product SET name = id"),
+            ("", f"DELETE FROM product WHERE id = 3; {RAISE}"),
+            ("", "DELETE FROM product WHERE id = 3;"
+             " INSERT INTO product (id) VALUES (2) ON CONFLICT DO UPDATE SET price = 0"),
+            ("CREATE TRIGGER gone AFTER DELETE ON sale BEGIN UPDATE product SET sold = -1; END",
+             "DELETE FROM sale"),
+        ],
+        ids=["update", "delete and update", "delete and upsert", "trigger"],
+    )  # fmt: skip
+    def test_later_children_of_updated_rows_are_harmless(self, app, setup, mistake):
+        app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 1)")
+        app.run(setup)
+        at = app.commit(mistake)
+        app.run("INSERT INTO sale VALUES (7, 2)")
+        assert not app.undo(at).stderr
+
+    @pytest.mark.parametrize("key", ["TEXT PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"])
+    def test_key_that_the_program_repeats_means_the_same_row(self, app, key):
+        app.run(f"CREATE TABLE product (id {key}, price); {SALES.format('')}")
+        app.run("INSERT INTO product VALUES (1, 5)")
+        at = app.commit("DELETE FROM product; INSERT INTO product VALUES (1, 0)")
+        app.run("INSERT INTO sale VALUES (7, '1')")
+        assert not app.undo(at).stderr
