@@ -3,16 +3,7 @@
 The process that starts the member has a socket pair with it. Others connect to an abstract socket,
 whose name follows from the directory's lock file; or from another container, to one of
 `process.socket_files`. Each side checks which account the other one runs under.
-
-Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
-
-    caller: {"options", "inherited", "returns", "is_shared", "is_url", "has_waited", "release"}
-    member: "accepted", to later callers with the descriptor of its log; "refused"; or "ending"
-    member: "state", at each change; it has `facts` once the member runs
-    caller: {"stop": what to hand over first, "seconds", perhaps "reason"}, or the end of file
-    member: "left" if it goes on running; else "stopped" or "failed", and it ends
-
-A process may also send "stop" as its first message, see `control.server_workers`.
+`channel_messages` describes what they send.
 """
 
 from __future__ import annotations
@@ -26,6 +17,7 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.network.sockets import Peer, connect_to_file
 from dqlite_dbapi.util.data_directory import LOCK_FILE, member_folder
 from dqlite_node import errors
+from dqlite_node.channel_messages import Answer, Details, Hello, Options, State, StopRequest
 
 #: An environment variable of a member's process and of its children: the member's folder.
 OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
@@ -58,8 +50,6 @@ SQL_SOCKET = "member.sql-socket"
 CHUNK = 65536  #: bytes that are read at a time
 MAX_MESSAGE = 4 << 20  #: bytes that a member keeps of a message whose end has not come
 
-Message = dict[str, Any]
-
 
 class MemberInfo(NamedTuple):
     """The id and the addresses that a member reports once it has started."""
@@ -75,14 +65,14 @@ def socket_name(lock: int) -> str:
     return f"\0dqlite_node {stat.st_dev}:{stat.st_ino} {os.pread(lock, TOKEN_SIZE, 0).hex()}"
 
 
-def describe_lock(lock: int) -> Message:
+def describe_lock(lock: int) -> State:
     """Return the part of a member's state by which `is_replaced` knows its lock file."""
     stat = os.fstat(lock)
     token = stat.st_mtime_ns, socket_name(lock)
     return {"lock": (stat.st_dev, stat.st_ino), "token": token}
 
 
-def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
+def is_replaced(folder: str | os.PathLike[str], state: State) -> bool:
     """Whether the lock file of the member with this state is gone, or was copied over."""
     path = os.path.join(folder, LOCK_FILE)
     try:
@@ -100,7 +90,7 @@ def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
         return isinstance(error, FileNotFoundError | NotADirectoryError)
 
 
-def archive_id(options: Message) -> list[int] | None:
+def archive_id(options: Options) -> list[int] | None:
     """Return which folder this container has at the path of a member's archive, if it has one."""
     with suppress(OSError):
         stat = os.stat(options["archive"] or "")
@@ -132,12 +122,12 @@ def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
     return None
 
 
-def encode(message: Message) -> bytes:
+def encode(message: Hello | StopRequest | Answer) -> bytes:
     """Return the line for a message."""
     return json.dumps(message).encode() + b"\n"
 
 
-def decode(received: bytes) -> tuple[list[Message], bytes]:
+def decode(received: bytes) -> tuple[list[Any], bytes]:
     """Return the complete messages, and the beginning of the next one.
 
     Raises ValueError if a line is not JSON.
@@ -146,13 +136,13 @@ def decode(received: bytes) -> tuple[list[Message], bytes]:
     return [json.loads(line) for line in lines], rest
 
 
-def describe(error: errors.NodeError) -> Message:
+def describe(error: errors.NodeError) -> Details:
     """Return the fields from which `error_of` makes the same error."""
     kind = type(error).__name__
     return {"kind": kind, "message": error.message, "address": error.address, "hint": error.hint}
 
 
-def error_of(message: Message) -> errors.NodeError:
+def error_of(message: Details) -> errors.NodeError:
     """Make the error that the other side has described."""
     kind: type[errors.NodeError] = getattr(errors, message["kind"], errors.NodeStartError)
     return kind(message["message"], address=message["address"], hint=message["hint"])

@@ -12,7 +12,8 @@ from typing import Any
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.util.data_directory import member_folder
-from dqlite_node.channel import LEADERSHIP, Message, is_replaced
+from dqlite_node.channel import LEADERSHIP, is_replaced
+from dqlite_node.channel_messages import Options
 from dqlite_node.control.supervisor import Supervisor
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.keywords import SupervisorOptions, member_options, with_roles
@@ -53,7 +54,7 @@ class SharedMember(Supervisor):
     @property
     def directory_id(self) -> str:
         """Tells the member's directory from others at its path; "" if 0.2.0 runs the member."""
-        return str(self.known_cluster.state.get("directory_id", ""))
+        return self.known_cluster.state.get("directory_id", "")
 
     def start(self, timeout: float | None = None, known: str = "") -> None:
         """Start the member, or use the one that runs; call it before each connection.
@@ -106,5 +107,5 @@ class SharedMember(Supervisor):
                 self._forget_process()
             return None
 
-    def _wanted_options(self) -> Message:
+    def _wanted_options(self) -> Options:
         return self._options

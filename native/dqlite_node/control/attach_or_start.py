@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node import channel
-from dqlite_node.channel import DETACH_TIMEOUT, Message
+from dqlite_node.channel import DETACH_TIMEOUT
+from dqlite_node.channel_messages import Hello
 from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.errors import NodeError, NodeStartError
 
@@ -19,7 +20,7 @@ ATTACH_TIMEOUT = 120.0  #: seconds for which other processes may be ending or fa
 
 
 def start_or_attach(
-    hello: Message,
+    hello: Hello,
     launcher: Sequence[str],
     timeout: float | None,
     on_change: Callable[[MemberProcess], None],
@@ -88,7 +89,7 @@ def _still_stopping(process: MemberProcess, waited: float) -> NodeStartError:
 
 def _wait(
     process: MemberProcess,
-    hello: Message,
+    hello: Hello,
     timeout: float | None,
     started: float,
     *,

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import MemberInfo, Message
+from dqlite_node.channel import MemberInfo
+from dqlite_node.channel_messages import Answer, Hello, Options, State, StopRequest
 from dqlite_node.control import socket_routes, stop_at_exit
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.control.process_state import FROZEN, GONE, is_in_state, wait_for_state
@@ -52,11 +53,11 @@ class MemberProcess:
     answer: its last message to this program, such as "refused" or "stopped"; empty until then.
     """
 
-    def __init__(self, hello: Message, on_change: Callable[[MemberProcess], None]) -> None:
+    def __init__(self, hello: Hello, on_change: Callable[[MemberProcess], None]) -> None:
         """`hello`: the first message. A thread calls `on_change` for each state, and at the end."""
-        self.state: Message = {}
-        self.options: Message = {}
-        self.answer: Message = {}
+        self.state: State = {}
+        self.options: Options = {}
+        self.answer: Answer = {}
         self.pid = 0  #: stays 0 if the process is in another container
         self.is_greeted = threading.Event()  #: it has sent a message, or has ended
         self.is_decided = threading.Event()  #: the member runs, or the channel has ended
@@ -274,7 +275,7 @@ class MemberProcess:
             with suppress(OSError):  # a fork during the start may hold the child's end
                 self._socket.shutdown(socket.SHUT_RD)
 
-    def _send(self, message: Message) -> None:
+    def _send(self, message: Hello | StopRequest) -> None:
         with suppress(OSError):  # the reader notices the end
             self._socket.sendall(channel.encode(message), socket.MSG_NOSIGNAL)
 
@@ -302,10 +303,10 @@ class MemberProcess:
         if not self.is_inherited:
             self._finish()
 
-    def _handle(self, message: Message) -> None:
+    def _handle(self, message: Answer) -> None:
         event = message["event"]
         if event == "accepted":
-            self.options = message["options"]
+            self.options = message["options"] or {}
             if self._log_descriptor is not None:
                 self._member_log = MemberLog(self._log_descriptor, self._directory, message["log"])
             if message.get("remark"):
@@ -342,7 +343,7 @@ class MemberProcess:
                 self.options["archive"],
             )
 
-    def _stop_message(self, reason: str) -> Message:
+    def _stop_message(self, reason: str) -> StopRequest:
         handover = channel.NOTHING if self.is_private else channel.ALL
         return {"stop": handover, "seconds": self.options["handover_timeout"], "reason": reason}
 

@@ -10,6 +10,7 @@ from threading import TIMEOUT_MAX
 
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_node import channel
+from dqlite_node.channel_messages import Answer, StopRequest
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.control.process_state import GONE, wait_for_state
 from dqlite_node.control.stop_at_exit import TIMEOUT
@@ -39,10 +40,11 @@ def stop_unused(directory: Path, handover_timeout: float) -> None:
 
     name = channel.member_name(None, directory)
     seconds = max(0.0, handover_timeout)
-    message = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
+    message: StopRequest = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
     timeout = min(seconds + TIMEOUT, TIMEOUT_MAX)
     pid = Peer.of(connection).pid
     rest = b""
+    answers: list[Answer]
 
     with connection, ExitStack() as stack, suppress(ConnectionError):  # it has just ended
         connection.settimeout(timeout)

@@ -9,14 +9,15 @@ from weakref import WeakKeyDictionary
 from dqlite_dbapi.network.dialing import SocketFile, socket_files
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.data_directory import member_folder
-from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, MemberInfo, Message
+from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, MemberInfo
+from dqlite_node.channel_messages import State
 from dqlite_node.errors import NodeStartError
 
 #: By address: the channels, each with the identity of its member's lock file.
 _channels: dict[str, WeakKeyDictionary[socket.socket, object]] = {}
 
 
-def add(channel: socket.socket, directory: str, state: Message) -> None:
+def add(channel: socket.socket, directory: str, state: State) -> None:
     """Record the route to the member that has reported `state`.
 
     A directory and its copy have the same address if two containers have them at the same path.

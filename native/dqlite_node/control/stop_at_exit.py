@@ -18,6 +18,7 @@ from logging import WARNING, Logger
 from threading import TIMEOUT_MAX
 
 from dqlite_node import channel
+from dqlite_node.channel_messages import StopRequest
 from dqlite_node.pinned_directory import PINNED
 
 TIMEOUT = 30.0  #: seconds for each member, after its hand-over
@@ -26,7 +27,7 @@ TIMEOUT = 30.0  #: seconds for each member, after its hand-over
 class _Channel:
     """The channel to a shared member. It keeps all that it needs in attributes."""
 
-    def __init__(self, descriptor: int, message: channel.Message) -> None:
+    def __init__(self, descriptor: int, message: StopRequest) -> None:
         self._descriptor = descriptor
         self._pid = os.getpid()
 
@@ -162,7 +163,7 @@ _channels = vars(sys).setdefault("_dqlite_stop_at_exit", _ExitStop()).channels
 _logs = vars(sys)["_dqlite_stop_at_exit"].logs
 
 
-def stop_at_exit(connection: _socket.socket, message: channel.Message) -> None:
+def stop_at_exit(connection: _socket.socket, message: StopRequest) -> None:
     """Leave the member of this channel when the program exits, and wait if it stops."""
     with suppress(OSError):  # no descriptor is free: the member ends a moment later
         _channels[connection] = _Channel(connection.fileno(), message)

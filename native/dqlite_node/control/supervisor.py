@@ -24,7 +24,8 @@ from dqlite_dbapi import NodeInfo, __version__
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, MemberInfo, Message, member_name
+from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, MemberInfo, member_name
+from dqlite_node.channel_messages import Hello, Options, State
 from dqlite_node.control.attach_or_start import start_or_attach
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
@@ -102,8 +103,8 @@ class KnownCluster:
 
     def __init__(self) -> None:
         self.address = ""
-        self.options: Message = {}
-        self.state: Message = {}
+        self.options: Options = {}
+        self.state: State = {}
         self.members: list[NodeInfo] = []  #: as last known; only with `Settings.roles`
         self.has_had_role = False  #: it had its role, a leader and the newest writes
 
@@ -194,7 +195,7 @@ class Supervisor:
         if process is None:
             return self._state.value
         if process.is_alive:
-            return str(process.state["phase"])
+            return process.state["phase"]
         return NodeState.STOPPED.value if process.is_end_expected else _state_after(process).value
 
     @property
@@ -204,7 +205,7 @@ class Supervisor:
         # One statement, since another thread may be changing both.
         process, failure = self._process, self._failure
         if process is not None and not process.has_failed_disk:
-            return str(process.state.get("trouble", ""))
+            return process.state.get("trouble", "")
 
         if process is not None:
             failure = process.end()
@@ -375,7 +376,7 @@ class Supervisor:
                 inherited.leave()
             self._owner_pid = os.getpid()
 
-    def _wanted_options(self) -> Message:
+    def _wanted_options(self) -> Options:
         """Return the fields of `Settings`, as JSON has them; those of `App` may be left out."""
         raise NotImplementedError
 
@@ -461,7 +462,7 @@ class Supervisor:
         known = self.known_cluster
         folder = member_folder(self._data_dir)
         is_same = "lock" in known.state and not channel.is_replaced(folder, known.state)
-        hello = {
+        hello: Hello = {
             "options": self._wanted_options(),
             "inherited": known.options if inherits and known.options else None,
             "last_address": known.address if is_same else "",

@@ -16,14 +16,16 @@ from pathlib import Path
 from typing import Any, cast
 
 from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.options.keywords import Unpack
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, Message
+from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, MemberInfo
+from dqlite_node.channel_messages import Answer, Details, Event, Hello, Options, State, StopRequest
 from dqlite_node.data.overwrite_detection import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import with_real_path
 from dqlite_node.process.container_lifetime import Rank, is_in_container, rank_of
-from dqlite_node.process.option_conflicts import OptionMatch, Options, compare, needs_restart
+from dqlite_node.process.option_conflicts import OptionMatch, compare, needs_restart
 from dqlite_node.process.socket_files import SocketFiles
 
 PREPARE = "prepare"  #: the command to prepare for the container's exit, without stopping
@@ -46,7 +48,7 @@ class Attachment:
         connection.setblocking(False)
         self.socket = connection
         self.rank = rank_of(Peer.of(connection).pid)
-        self.stop_request: Message = {}  #: set once it has asked to detach
+        self.stop_request: StopRequest = {}  #: set once it has asked to detach
         self.requested_at = 0.0
         self.prepare_number = 0  #: the number of the PREPARE command that it waits for
         self.match: OptionMatch | None = None  #: None until it is accepted
@@ -61,7 +63,7 @@ class Attachment:
         is_freed = self.stop_request.get("reason") == channel.FREED
         return is_freed and time.monotonic() < self.requested_at + LINGER
 
-    def receive(self) -> list[Message] | None:
+    def receive(self) -> list[Any] | None:
         """Return the messages that have arrived, or None if the channel is closed or unusable."""
         try:
             data = self.socket.recv(channel.CHUNK)
@@ -72,10 +74,10 @@ class Attachment:
             return None
         return messages if data and len(self._received) <= channel.MAX_MESSAGE else None
 
-    def send(self, event: str, *descriptors: int, **details: Any) -> None:
+    def send(self, event: Event, *descriptors: int, **details: Unpack[Details]) -> None:
         """Send a message, or keep it for `flush`. Only the first one may have descriptors."""
         texts = {k: with_real_path(v) for k, v in details.items() if isinstance(v, str)}
-        self._unsent += channel.encode({"event": event, **details, **texts})
+        self._unsent += channel.encode(cast(Answer, {"event": event, **details, **texts}))
         if descriptors:
             with suppress(OSError):
                 sent = socket.send_fds(self.socket, [self._unsent], descriptors)
@@ -94,7 +96,7 @@ class Attachment:
 class Attachments:
     """All processes attached to this member, served by one thread. The methods are thread-safe."""
 
-    def __init__(self, starter: socket.socket, hello: Message, options: Options) -> None:
+    def __init__(self, starter: socket.socket, hello: Hello, options: Options) -> None:
         """`hello`: the first message of the process that has started this one with `options`."""
         #: For the main thread: what to hand over at a stop, or another command. Signal-safe.
         self.commands: queue.SimpleQueue[str] = queue.SimpleQueue()
@@ -111,7 +113,7 @@ class Attachments:
         self._processes = [self._starter]
         self._socket_files: SocketFiles | None = None
 
-        self._state: Message = {}
+        self._state: State = {}
         self._lock = threading.RLock()
         self._is_ending = False
         self._last_used = time.monotonic()
@@ -144,7 +146,7 @@ class Attachments:
         self._starter.send("accepted", options=self._options)
         threading.Thread(target=self._serve, name="users", daemon=True).start()
 
-    def report(self, **changes: Any) -> None:
+    def report(self, **changes: Unpack[State]) -> None:
         """Update the state that the attached processes see."""
         with self._lock:
             self._state |= changes
@@ -162,7 +164,7 @@ class Attachments:
                 self.wants_restart = wants_restart
                 self.commands.put(handover)
 
-    def finish(self, event: str, **details: Any) -> None:
+    def finish(self, event: Event, **details: Unpack[Details]) -> None:
         """Send the last message."""
         with self._lock:
             self._is_ending = True
@@ -218,7 +220,7 @@ class Attachments:
         is_serving = "facts" in self._state and self._state["phase"] == channel.SERVING
         with connection, suppress(OSError):
             if self._socket_files and is_serving:
-                self._socket_files.forward(connection, self._state["facts"].address)
+                self._socket_files.forward(connection, MemberInfo(*self._state["facts"]).address)
 
     def _close_socket_files(self) -> None:
         if self._socket_files:
@@ -303,7 +305,7 @@ class Attachments:
         self._processes.remove(process)
         process.socket.close()
 
-    def _handle_hello(self, process: Attachment, hello: Message) -> None:
+    def _handle_hello(self, process: Attachment, hello: Hello) -> None:
         """Accept a new process, refuse it, or stop so that it can start the member it wants."""
         try:
             self._admit(process, hello)
@@ -316,7 +318,7 @@ class Attachments:
         if process.match is None:
             self._drop(process)
 
-    def _admit(self, process: Attachment, hello: Message) -> None:
+    def _admit(self, process: Attachment, hello: Hello) -> None:
         # A stop as the first message comes from `server_workers.stop_unused`.
         if "stop" in hello:
             if self._hello["is_shared"]:
@@ -347,11 +349,11 @@ class Attachments:
 
             start = os.fstat(LOG).st_size if "facts" in self._state else 0
             level = logging.INFO if result.match is OptionMatch.TOLERATES else logging.WARNING
-            details: Message = {"log": start, "archive": channel.archive_id(self._options)}
-            details |= {"remark": result.notice, "level": level}
-            process.send("accepted", LOG, options=self._options, **details)
+            details: Details = {"options": self._options, "log": start, "level": level}
+            details |= {"archive": channel.archive_id(self._options), "remark": result.notice}
+            process.send("accepted", LOG, **details)
 
-    def _yields_to(self, hello: Message) -> bool:
+    def _yields_to(self, hello: Hello) -> bool:
         """Scripts with only `dir` must not keep out the application that has the full URL."""
         brings_address = hello["options"]["address"] and not self._options["address"]
         can_follow = all(process.is_url for process in self._accepted)

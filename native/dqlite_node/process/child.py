@@ -25,7 +25,8 @@ from dqlite_dbapi.options import is_loopback
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.binding.libdqlite import engine_version
-from dqlite_node.channel import ALL, Message
+from dqlite_node.channel import ALL
+from dqlite_node.channel_messages import Hello
 from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.directory.contents import DirectoryLock, generate_id, prepare_directory
 from dqlite_node.data.directory.file_errors import unreadable_hint
@@ -103,7 +104,7 @@ def _lock(directory: Path) -> DirectoryLock | None:
             (directory / SOCKET_REQUEST).unlink()
 
 
-def _check_inherited(settings: Settings, hello: Message) -> None:
+def _check_inherited(settings: Settings, hello: Hello) -> None:
     """Refuse to load code or write files as root, if another account's member has named them."""
     for name in ("functions", "extensions", "archive"):
         if getattr(settings, name) and not hello["options"].get(name):
@@ -129,7 +130,7 @@ def _warn_of_exposure(settings: Settings, bound: str, *, is_open: bool) -> None:
             _log.warning("other users of this machine can read %s: give it mode 0600", file)
 
 
-def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
+def _host(attachments: Attachments, settings: Settings, hello: Hello) -> None:
     """Run the member until it is told to stop.
 
     Raises NodeError if it cannot start or stop, and OSError if its directory cannot be used.
@@ -197,7 +198,7 @@ def main(descriptor: int) -> int:
     messages, _ = channel.decode(starter.makefile("rb", buffering=0).readline())
     if not messages:
         return 1
-    hello = messages[0]
+    hello: Hello = messages[0]
     if hello.get("debug"):
         _log.setLevel(logging.DEBUG)
 

@@ -6,15 +6,13 @@ import json
 from collections.abc import Collection
 from dataclasses import asdict, fields
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from dqlite_dbapi import __version__
-from dqlite_node.channel import Message
+from dqlite_node.channel_messages import Hello, Options
 from dqlite_node.cluster.membership.shared_settings import without_credentials
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings
-
-Options = dict[str, Any]
 
 #: The member's identity and access. A process that asks for other values cannot attach.
 _STRICT = ("address", "bind_address", "tls", "secret", "secret_file", "node_id")
@@ -89,7 +87,7 @@ def _explicit(sent: Options, options: Options) -> Collection[str]:
     return {*sent, *sent.get("roles", ())} - {*_NETWORK, *_IGNORED, "roles"}
 
 
-def compare(hello: Message, running: Options, *, is_needed: bool) -> MatchResult:
+def compare(hello: Hello, running: Options, *, is_needed: bool) -> MatchResult:
     """Compare a process's first message with the `running` options.
 
     is_needed: the member must keep the omitted options, for other processes or for its address.
