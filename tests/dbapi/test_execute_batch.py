@@ -122,6 +122,17 @@ def test_lost_group_loses_the_whole_batch(db, stored, driver_connect, proxy, mis
     assert (caught.value.is_ambiguous, stored()) == (False, [])
 
 
+@pytest.mark.slow
+def test_group_has_the_timeout_for_each_of_its_statements(db, connect, caplog):
+    """Doubles the work until a group has outlasted `timeout`, as the slow query log shows."""
+    batch = connect(timeout=1, slow_query=1.5)
+    steps = 10_000
+    with batch.transaction():
+        while "slow statement" not in caplog.text:
+            assert len(batch.execute_batch([(SLOW, [steps])] * 100)) == 100
+            steps *= 2
+
+
 def test_wait_for_the_lock_repeats_no_write_to_a_temporary_table(db, connect):
     waiter = connect(busy_timeout=0.05)
     waiter.executescript("CREATE TEMP TABLE own (v)")

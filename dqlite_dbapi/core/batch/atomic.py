@@ -251,7 +251,11 @@ class _GroupRequest(BatchRequest):
 
     def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
         self._trace()
-        yield from self._exchange(self._executor.session, self._message)
+        try:
+            self._executor.group_size = len(self._writes)
+            yield from self._exchange(self._executor.session, self._message)
+        finally:
+            self._executor.group_size = 1
 
     def _record_failure(self, progress: Progress) -> None:
         self._failed = self._start + progress.done
