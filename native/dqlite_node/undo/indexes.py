@@ -58,11 +58,12 @@ class Index(NamedTuple):
             return (
                 f"to index all of {content!r}, run INSERT INTO {name} ({name}) VALUES ('rebuild')"
             )
-        empty = f"DELETE FROM {name}"
-        if self.table.is_contentless:
-            empty = f"INSERT INTO {name} ({name}) VALUES ('delete-all')"
-        sources = ", ".join(map(repr, sorted(self.sources)))
-        return f"fill it again from {sources}, after you have run {empty}"
+        fill = f"fill it again from {', '.join(map(repr, sorted(self.sources)))}, after you have"
+        if not self.table.is_contentless:
+            return f"{fill} run DELETE FROM {name}"
+        if self.table.module == "fts5":
+            return f"{fill} run INSERT INTO {name} ({name}) VALUES ('delete-all')"
+        return f"{fill} dropped and created it"
 
 
 def changed_indexes(changes: Changes, tables: Collection[str]) -> Iterator[Index]:

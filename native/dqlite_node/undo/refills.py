@@ -1,7 +1,8 @@
 """Finds the tables in which a commit may have deleted rows, and inserted others with their keys.
 
 In the states around the commit, that looks like an UPDATE. The log entry tells more: it counts the
-rows of DELETE and UPDATE statements, though not those of upserts, triggers or cascades.
+rows of DELETE and UPDATE statements, and not those of upserts. Cascades count only if a few rows
+have caused many, or if a REPLACE has.
 """
 
 from __future__ import annotations
@@ -23,11 +24,16 @@ def refilled_tables(changes: Changes, tables: dict[str, Table], kind: Kind, rows
     """Return the folded names of such `tables`. `kind` and `rows` are those of the log entry."""
     if Kind.DELETED not in kind or rows <= _plainly_deleted(changes, tables):
         return set()
+
+    # After a REPLACE that cascades, the entry counts just the rows that are gone. An emptied table
+    # gives the same count if each of its rows had one child.
+    gone = sum(table.counts.get("deleted", 0) for table in tables.values())
     return {
         name
         for name, table in tables.items()
         if _reuses_keys(table)
         and _has_unexplained_updates(changes, table)
+        and (rows != gone or rows == _size_before(changes, table))
         and (Kind.UPDATED not in kind or _has_only_key_in_common(changes, table))
     }
 
@@ -40,6 +46,10 @@ def _plainly_deleted(changes: Changes, tables: dict[str, Table]) -> int:
         if parents.isdisjoint(tables) and not triggers.writing_to(changes, name):
             count += table.counts.get("deleted", 0)
     return count
+
+
+def _size_before(changes: Changes, table: Table) -> int:
+    return int(changes.past.execute(f"SELECT count(*) FROM pre.{table.sql}").fetchone()[0])
 
 
 def _reuses_keys(table: Table) -> bool:

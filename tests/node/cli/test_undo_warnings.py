@@ -6,6 +6,7 @@ import re
 import shlex
 import sqlite3
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -14,6 +15,7 @@ import dqlite_dbapi
 from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster
 from dqlite_node.archive import commit_states
+from dqlite_node.cli import undo
 
 PRODUCTS = """
 CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT UNIQUE, price DEFAULT 5, sold DEFAULT 0);
@@ -160,6 +162,23 @@ def test_migration_can_stay_applied(app, table, columns, step):
     assert not app.take_back(done).stderr + app.undo(at, *shlex.split(options)).stderr
     assert app.rows(f"SELECT * FROM {table}") == applied
     assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
+
+
+def test_migration_that_changed_the_schema_names_the_old_values(app):
+    app.run(PRODUCTS)
+    at = app.commit(f"{RAISE}; CREATE INDEX prices ON product (price)")
+    refused = app.command("undo", "--at", at, "--table", "product", "--yes", status=1)
+    assert "copy old values back from the file" in refused.stderr
+
+
+def test_warning_comes_before_the_question_and_only_once(app, monkeypatch):
+    monkeypatch.setattr(undo, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    app.run(USERS)
+    at = app.commit("DELETE FROM role")
+    app.run("INSERT INTO role VALUES (1, 'admin')")
+    done = CliRunner().invoke(cli, ["undo", app.url, "--at", at], input="y\n")
+    assert re.findall("doubles|Undo these", done.stderr) == ["doubles", "Undo these"]
+    assert "role: 3 restored" in done.stdout
 
 
 class TestTableWithoutKey:
@@ -320,14 +339,16 @@ class TestReimport:
              " INSERT INTO product (id) VALUES (2) ON CONFLICT DO UPDATE SET price = 0"),
             ("CREATE TRIGGER gone AFTER DELETE ON sale BEGIN UPDATE product SET sold = -1; END",
              "DELETE FROM sale"),
+            ("INSERT INTO sale SELECT NULL, 2 FROM sale;" * 7,
+             "REPLACE INTO product (id, name) VALUES (2, 'bed 2')"),
         ],
-        ids=["update", "delete and update", "delete and upsert", "trigger"],
+        ids=["update", "delete and update", "delete and upsert", "trigger", "replace"],
     )  # fmt: skip
     def test_later_children_of_updated_rows_are_harmless(self, app, setup, mistake):
         app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 1)")
         app.run(setup)
         at = app.commit(mistake)
-        app.run("INSERT INTO sale VALUES (7, 2)")
+        app.run("INSERT INTO sale VALUES (700, 2)")
         assert not app.undo(at).stderr
 
     @pytest.mark.parametrize("key", ["TEXT PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"])
