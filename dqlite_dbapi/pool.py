@@ -113,9 +113,9 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         num_workers: Number of connections that the pool opens at a time. Default: 1.
         configure: Called with each new connection, which is replaced if this raises an error.
         check: Likewise, before each use of a connection.
-        reset: Likewise, after each use.
+        reset: Likewise, after each use. `configure` and `reset` must commit their writes.
         close_returns: If True, `close()` returns a connection of `getconn` to the pool.
-        name: The pool's name, for logs and metrics.
+        name: The pool's name, for logs and metrics. Default: `pool-1`, `pool-2` and so on.
         conninfo: psycopg_pool's name for `target`.
         kwargs: A dict with further options of `connect`.
 

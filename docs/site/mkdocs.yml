@@ -87,10 +87,8 @@ nav:
           - topics/locks.md
           - topics/wait-for-changes.md
           - topics/read-near.md
-          - topics/statistics.md
           - topics/extensions.md
           - topics/change-tables.md
-          - topics/backfill.md
       - Frameworks and tests:
           - topics/frameworks.md
           - topics/django.md
@@ -98,7 +96,6 @@ nav:
           - topics/test-with-pytest.md
       - Move an existing program:
           - topics/any-program.md
-          - topics/migrate-from-sqlite.md
           - topics/coming-from-postgresql.md
           - topics/migrate-from-other-drivers.md
           - topics/csv.md
@@ -129,9 +126,7 @@ nav:
           - reference/errors.md
           - reference/types.md
           - reference/transactions.md
-          - reference/concurrent.md
           - reference/exactly-once.md
-          - reference/differences-from-sqlite3.md
       - SQLAlchemy and Alembic:
           - reference/dialects.md
           - reference/migrations.md

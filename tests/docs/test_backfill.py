@@ -14,7 +14,7 @@ from tests.support.swallow import SwallowingProxy
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "backfill.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "change-tables.md"
 ROWS = 2500
 #: For each script, the condition of a row that it has changed once.
 SCRIPTS = {"backfill.py": "domain = 'example.com'", "to_cents.py": "credit = 500"}

@@ -1,7 +1,7 @@
 """The published suite for PEP 249, ports of CPython's tests of `sqlite3`, and their table.
 
 A port is here only if no other test in tests/dbapi checks the same. CPython's own tests run in
-`make suites`, and docs/reference/differences-from-sqlite3.md says where the driver differs.
+`make suites`, and docs/topics/any-program.md says where the driver differs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What CPython's tests of `sqlite3` (test_dbapi, test_regression) ask that dqlite can answer.
 
-docs/reference/differences-from-sqlite3.md says where the driver differs.
+docs/topics/any-program.md says where the driver differs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What CPython's tests of `sqlite3` (test_types) ask that dqlite can answer.
 
 Adapters and converters belong to one connection here; declared types other than dates and booleans
-do not reach the client. See docs/reference/differences-from-sqlite3.md.
+do not reach the client. See docs/topics/any-program.md.
 """
 
 from __future__ import annotations
