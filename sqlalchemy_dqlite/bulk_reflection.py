@@ -150,13 +150,13 @@ class BulkReflection(SQLiteDialect):
     """Gives SQLAlchemy's methods for one table the rows that were read for many."""
 
     def _default_multi_reflect(
-        self, single_tbl_method: Any, connection: Connection, **kw: Any
+        self, single_tbl_method: Any, connection: Connection, *args: Any, **kw: Any
     ) -> Any:
         """Run a `get_multi_*()`. A first pass only lets SQLAlchemy choose the tables."""
         for_each_table: Any = super()._default_multi_reflect
-        names = [name for (_, name), _ in for_each_table(lambda *_, **__: None, connection, **kw)]
-        with _together(connection, kw["schema"], names):
-            return list(for_each_table(single_tbl_method, connection, **kw))
+        chosen = for_each_table(lambda *_, **__: None, connection, *args, **kw)
+        with _together(connection, kw.get("schema"), [name for (_, name), _ in chosen]):
+            return list(for_each_table(single_tbl_method, connection, *args, **kw))
 
     def has_multi_table(
         self,
@@ -237,7 +237,7 @@ def _read(
     connection: Connection, query: str, arrays: Sequence[list[str]], options: dict[str, str]
 ) -> Sequence[Any] | None:
     """Return the rows of a query about many tables, or None if each has to be asked by itself."""
-    # A migration decides by the names in a second connection's SQL whether it has to commit first.
+    # A migration looks for the names of tables in a second connection's SQL, to decide who answers.
     driver: Any = connection.connection.dbapi_connection
     run = run_on_database_of(driver)
     if run is not None and run.driver.executor is not driver.executor:

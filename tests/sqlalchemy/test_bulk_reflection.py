@@ -10,6 +10,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.engine import ObjectKind, ObjectScope
 
+from tests.support.migrations import run_revisions
+
 pytestmark = pytest.mark.versions
 
 KINDS = ["columns", "pk_constraint", "foreign_keys", "indexes", "unique_constraints"]
@@ -247,6 +249,17 @@ def test_listeners_of_create_all_see_the_tables_made_meanwhile(db):
     metadata.create_all(db)
     assert seen == [[True, False, False]]
     assert sa.inspect(db).get_table_names() == ["a", "b", "log", "more"]
+
+
+def test_second_connection_of_a_migration_names_each_table_in_its_checks(db, make_engine):
+    metadata = models("a", "b")
+    metadata.create_all(db)
+    second = make_engine()
+    sent = []
+    sa.event.listen(second, "before_cursor_execute", lambda *args: sent.append(args[2]))
+    with db.connect() as connection:
+        run_revisions(connection, [lambda _: metadata.create_all(second)])
+    assert sent == ['PRAGMA main.table_info("a")', 'PRAGMA main.table_info("b")']
 
 
 def test_few_tables_beside_many_read_only_the_names_of_the_others(
