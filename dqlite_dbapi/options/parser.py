@@ -60,6 +60,7 @@ _OPTION_HINTS = {
     **dict.fromkeys(("data_dir", "directory", "path"), "the option dir is a member's directory"),
     "strict_migrations": "it is for Alembic, and belongs in the engine's URL",
     "timezone": "it is for SQLAlchemy's DateTime columns, and belongs in the engine's URL",
+    "ilike": "it is for SQLAlchemy's ilike(), and belongs in the engine's URL",
     "bind": "the option bind_address says where a member listens",
     **dict.fromkeys(
         ("archive", "bootstrap", "failure_domain", "standbys", "tiebreaker", "voters", "weight"),
@@ -149,7 +150,10 @@ def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
     options = _overridden(base.options, url.options)
     strict = base.strict_migrations if url.strict_migrations is None else url.strict_migrations
     timezone = url.timezone or base.timezone
-    return Target(base.addresses, base.database, options, timezone, strict, url.has_sqlite_scheme)
+    ilike = url.ilike or base.ilike
+    return Target(
+        base.addresses, base.database, options, timezone, strict, ilike, url.has_sqlite_scheme
+    )
 
 
 def _address_list(target: str | Iterable[str]) -> list[str]:

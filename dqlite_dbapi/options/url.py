@@ -60,6 +60,7 @@ class Target(NamedTuple):
     options: dict[str, Any]
     timezone: str | None = None  #: for SQLAlchemy's `DateTime` columns
     strict_migrations: bool | None = None  #: for Alembic
+    ilike: str | None = None  #: for SQLAlchemy's `ilike()`
     has_sqlite_scheme: bool = False
 
 
@@ -131,10 +132,9 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
             query[name] = [value, *query.get(name, ())]  # type: ignore[list-item]
     options = {name: _value(name, values, for_engine) for name, values in query.items()}
 
-    # These two are the dialect's, and no options of a connection.
-    timezone = options.pop("timezone", None)
-    if timezone is not None and timezone.lower() not in ("utc", "naive"):
-        raise InterfaceError(f"timezone must be utc or naive, not {shown_url(timezone)!r}")
+    # These three are the dialect's, and no options of a connection.
+    timezone = _pop_choice(options, "timezone", "utc", "naive")
+    ilike = _pop_choice(options, "ilike", "ascii", "unicode")
     strict = options.pop("strict_migrations", None)
     try:
         is_strict = None if strict is None else BOOLEAN.convert(strict)
@@ -143,10 +143,16 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
         raise InterfaceError(message) from None
 
     database = database or _database(url.path, names, for_engine)
-    timezone = timezone and timezone.lower()
-    return Target(
-        addresses, database, options, timezone, is_strict, url.scheme.startswith("sqlite")
-    )
+    for_sqlite = url.scheme.startswith("sqlite")
+    return Target(addresses, database, options, timezone, is_strict, ilike, for_sqlite)
+
+
+def _pop_choice(options: dict[str, str], name: str, *choices: str) -> str | None:
+    """Remove an option, and return it in lower case. Raises `InterfaceError` for other values."""
+    value = options.pop(name, None)
+    if value is not None and value.lower() not in choices:
+        raise InterfaceError(f"{name} must be {' or '.join(choices)}, not {shown_url(value)!r}")
+    return value and value.lower()
 
 
 def _addresses(hosts: str, port: str | int | None) -> list[str]:

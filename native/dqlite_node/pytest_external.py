@@ -92,7 +92,7 @@ def _parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
             hint="give the tests a key without a password",
         )
 
-    for name in ("timezone", "strict_migrations"):
+    for name in ("timezone", "strict_migrations", "ilike"):
         if (value := getattr(target, name)) is not None:
             options[name] = value
     return target.addresses, options

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import sys
-import tempfile
-from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,11 +10,9 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.dialects import postgresql
 
-from benchmarks.contestants import BUILT, PSYCOPG, installed
-from benchmarks.emulation import LOCAL, Emulation
-from benchmarks.postgres import Postgres
 from tests.support.allocations import allocates_less_than
 from tests.support.generic_types import COLUMNS, KEY, Base, Document, fill, things
+from tests.support.postgres import running_postgres
 from tests.support.reader import blocks
 
 pytestmark = pytest.mark.release
@@ -28,15 +24,8 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "coming-from-po
 @pytest.fixture(scope="module")
 def postgres():
     """An engine that can create databases."""
-    BUILT.mkdir(exist_ok=True)
-    with ExitStack() as stack:
-        stack.enter_context(pytest.MonkeyPatch.context()).syspath_prepend(installed(PSYCOPG))
-        # The server may run as another user, who cannot enter pytest's folders.
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()), "postgres")
-        folder.mkdir()
-        server = Postgres(Emulation(folder, stack, LOCAL), stack, secured=False)
-        url = f"postgresql+psycopg://postgres:{server.password}@{server.address}"
-        yield sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT")
+    with running_postgres() as engine:
+        yield engine
 
 
 @pytest.fixture

@@ -170,7 +170,7 @@ def test_runs_share_a_cluster_and_leave_it_as_it_was(outside, external, tmp_path
 
 
 def test_overrides_and_own_members_work_beside_a_test_url(outside, external, tmp_path, monkeypatch):
-    options = "timezone=utc&strict_migrations=false"
+    options = "timezone=utc&strict_migrations=false&ilike=unicode"
     monkeypatch.setenv("DQLITE_TEST_URL", f"sqlite+{url_for('operator', external)}?{options}")
     (tmp_path / "conftest.py").write_text(
         OPTIONS.format({"n": 1})

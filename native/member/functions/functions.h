@@ -33,6 +33,9 @@ int add_regexp(sqlite3 *db);
 /* Replace it by one that refuses texts of several lines. */
 int add_one_line_regexp(sqlite3 *db);
 
+/* unicode_fold.c */
+int add_unicode_fold(sqlite3 *db);
+
 /* zone.c */
 /* The client that opens a database has this time zone; add_zone() gives it to its connection. Other texts mean none. */
 void note_zone(const char *text);

@@ -56,6 +56,9 @@ int add_functions(struct connection *c)
 		rc = add_regexp(c->db);
 	}
 	if (rc == SQLITE_OK) {
+		rc = add_unicode_fold(c->db);
+	}
+	if (rc == SQLITE_OK) {
 		rc = add_calls(c);
 	}
 	if (rc == SQLITE_OK) {

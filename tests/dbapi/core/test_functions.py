@@ -194,8 +194,13 @@ def test_regexp_finds_what_python_finds(single, database):
         assert connection.execute("SELECT 'a1' REGEXP '^[[:alpha:]]\\d$'").fetchone() == (1,)
 
 
+def test_programs_own_unicode_fold_is_not_ignored(connection):
+    with pytest.raises(NotSupportedError, match="new name"):
+        connection.create_function("unicode_fold", 1, str.casefold)
+
+
 def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connection):
-    with pytest.raises(NotSupportedError, match=r"new name.*all databases.*REINDEX"):
+    with pytest.raises(NotSupportedError, match=r"ilike=unicode.*new name.*all databases.*REINDEX"):
         connection.create_function("lower", 1, str.lower)
     with pytest.raises(NotSupportedError) as caught:
         connection.create_function("unicode_lower", 1, str.lower)
