@@ -118,18 +118,33 @@ def work_on_reused_keys(
 
     past = plan.changes.past
     reused = f"SELECT {column.new} FROM {table.staging} s WHERE {updated}"
+    query = f"SELECT {column.new} FROM {table.staging} WHERE kind = 'updated' AND is_left"
+    left = ", ".join(str(key) for (key,) in live.execute(query))
+    old_keys = references.foreign_keys(past, "pre")
+    old_children = []
     for key in keys:
-        if (key.parent, key.targets) == (fold(table.name), (fold(column.name),)):
-            children = _referring(live, "main", key.child, key.columns[0], reused)
-            if children and key in references.foreign_keys(past, "post"):
-                children -= _referring(past, "post", key.child, key.columns[0], reused)
-            rows += sorted(children)
+        if (key.parent, key.targets) != (fold(table.name), (fold(column.name),)):
+            continue
+        children = _referring(live, "main", key.child, key.columns[0], reused)
+        if key in old_keys:
+            children -= _referring(past, "post", key.child, key.columns[0], reused)
+            old_children += sorted(_referring(past, "pre", key.child, key.columns[0], left))
+        rows += sorted(children)
+
+    reuse = (
+        f"the commit may have deleted rows of {table.name!r}, and given their keys to other rows"
+    )
     if rows:
         yield Doubt(
-            f"the commit may have deleted rows of {table.name!r}, and given their keys to other"
-            " rows. Later work stays with the key, so the undo moves it to the old rows; correct"
+            f"{reuse}. Later work stays with the key, so the undo moves it to the old rows; correct"
             " or delete these rows if they were meant for the new ones:",
             tuple(rows),
+        )
+    if old_children:
+        yield Doubt(
+            f"{reuse}. Some of those are left; give them their old values with SQL, since these"
+            " old rows refer to them:",
+            tuple(old_children),
         )
 
 
@@ -160,7 +175,7 @@ def children_of_earlier_undos(
 
 
 def _referring(database: Database, schema: str, child: str, column: str, keys: str) -> set[str]:
-    """Describe the rows of `child` whose `column` has a value that the query `keys` returns."""
+    """Describe the rows of `child` whose `column` is in `keys`, a query or a list."""
     query = "SELECT name FROM pragma_table_info(?, ?) WHERE pk ORDER BY pk"
     primary = [fold(name) for (name,) in database.execute(query, [child, schema])]
     names = list(dict.fromkeys([*(primary or ["rowid"]), column]))

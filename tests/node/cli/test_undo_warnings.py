@@ -312,9 +312,10 @@ class TestChildrenUndoneFirst:
 
 
 class TestReimport:
-    @pytest.mark.parametrize("action", ["ON DELETE CASCADE", "ON DELETE SET NULL"])
-    def test_later_work_on_reused_keys_is_listed(self, app, action):
-        app.run(f"{PRODUCTS} {SALES.format(action)} INSERT INTO sale VALUES (1, 1), (2, 1), (3, 3)")
+    @pytest.mark.parametrize(("action", "unique"), [("CASCADE", ""), ("SET NULL", "UNIQUE")])
+    def test_later_work_on_reused_keys_is_listed(self, app, action, unique):
+        app.run(PRODUCTS.replace("UNIQUE", unique) + SALES.format(f"ON DELETE {action}"))
+        app.run("INSERT INTO sale VALUES (1, 1), (2, 1), (3, 3)")
         old = app.rows("SELECT * FROM product"), app.rows("SELECT * FROM sale")
         at = app.commit(REIMPORT)
         app.run("INSERT INTO sale VALUES (7, 2); UPDATE product SET sold = 1 WHERE name = 'ink'")
@@ -324,6 +325,23 @@ class TestReimport:
 
         app.run("DELETE FROM sale WHERE id = 7; UPDATE product SET sold = 0 WHERE id = 2")
         assert (app.rows("SELECT * FROM product"), app.rows("SELECT * FROM sale")) == old
+
+    def test_unique_value_shows_it_beside_an_update(self, app):
+        app.run(PRODUCTS + SALES.format(""))
+        at = app.commit(f"{REIMPORT}; UPDATE product SET price = 5")
+        app.run("INSERT INTO sale VALUES (7, 2)")
+        assert "  sale: id=7, product=2\n" in app.undo(at).stderr
+
+    def test_old_children_of_left_rows_are_listed(self, app):
+        app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 2)")
+        at = app.commit(REIMPORT)
+        app.run("UPDATE product SET name = 'blue ink' WHERE id = 2")
+        done = app.undo(at)
+        assert "refer to them:\n  sale: id=1, product=2\n" in done.stderr
+
+        app.run(*(f"UPDATE product SET name = {name} WHERE id = {key}" for key, name in
+                  re.findall(r"left: updated id=(\d+), name=(\S+)", done.stdout)))  # fmt: skip
+        assert app.rows("SELECT name FROM sale JOIN product p ON p.id = product") == [("bed",)]
 
     def test_children_from_before_the_commit_are_harmless(self, app):
         app.run(f"{PRODUCTS} {SALES.format('')} INSERT INTO sale VALUES (1, 1)")
