@@ -202,9 +202,13 @@ def test_checks_and_columns_do_not_come_from_a_stale_copy(db, make_engine, in_ur
         assert connection.exec_driver_sql("SELECT * FROM first").all() == []
         metadata = models("a", "b")
         metadata.create_all(db)
+        contexts = []
+        sa.event.listen(connection, "before_cursor_execute", lambda *args: contexts.append(args[4]))
         options = {"kind": ObjectKind.ANY, "scope": ObjectScope.ANY, "filter_names": ["a", "b"]}
         assert len(sa.inspect(connection).get_multi_columns(**options)) == 2
         metadata.create_all(connection)  # which fails if it misses a table
+    # A copy is seldom behind here, so also look at where the statements went.
+    assert {each.execution_options.get("dqlite_consistency") for each in contexts} == {"leader"}
 
 
 def test_create_all_finds_the_tables_that_has_table_finds(db):
