@@ -153,5 +153,6 @@ void note_writes(struct connection *c, const struct writes *writes)
 
 void watch_writes(struct connection *c, bool is_on)
 {
-	sqlite3_preupdate_hook(c->db, is_on ? note_change : NULL, c);
+	c->run->row_observer = is_on ? note_change : NULL;
+	update_row_hook(c);
 }

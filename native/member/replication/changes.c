@@ -22,13 +22,18 @@ struct changes {
 	uint64_t of_any, of_all, of_bit[TABLE_BITS];
 };
 
-void add_table(struct tables *tables, const char *name)
+uint64_t hash_of_table(const char *name)
 {
 	uint64_t hash = 0;
 	for (; *name != '\0'; name++) {
 		hash = hash * 131 + (uint8_t)(*name | ('a' - 'A')); /* in any case */
 	}
-	uint64_t bit = mix_bits(hash) % TABLE_BITS;
+	return mix_bits(hash);
+}
+
+void add_table(struct tables *tables, const char *name)
+{
+	uint64_t bit = hash_of_table(name) % TABLE_BITS;
 	tables->words[bit / 64] |= 1ULL << bit % 64;
 }
 

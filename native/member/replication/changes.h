@@ -28,6 +28,7 @@ struct table_version {
 };
 
 /* changes.c; in any thread */
+uint64_t hash_of_table(const char *name);
 void add_table(struct tables *tables, const char *name);
 void add_tables(struct tables *tables, const struct tables *more);
 

@@ -42,7 +42,7 @@ char *time_of(const struct raft_buffer *entry)
 	return NAME + size + AFTER_NAME > entry->len ? NULL : content + NAME + size;
 }
 
-void note_rows(struct connection *c, unsigned actions)
+void note_rows(struct connection *c, unsigned actions, sqlite3_int64 cascaded)
 {
 	sqlite3_int64 affected = sqlite3_total_changes64(c->db) - c->commit->changes_noted;
 	c->commit->changes_noted += affected;
@@ -56,6 +56,9 @@ void note_rows(struct connection *c, unsigned actions)
 		c->commit->changed_by |= count > 0 ? actions & ACTIONS : 0;
 		c->commit->changed_rows += count;
 		c->commit->affected_rows += count > 0 ? affected : 0;
+	} else if (cascaded > 0) {
+		c->commit->changed_by |= ACTION_DELETE;
+		c->commit->affected_rows += cascaded;
 	}
 }
 

@@ -296,6 +296,9 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	if (is_write(action)) { /* also in triggers, and in the actions of foreign keys */
 		add_table(&c->commit->compiled, a);
 	}
+	if (action == SQLITE_INSERT && c->run->inserts_into == 0) { /* the statement's own table comes first */
+		c->run->inserts_into = hash_of_table(a);
+	}
 	if (is_write(action) || changes_schema(action)) {
 		c->run->work |= WORK_ROWS;
 		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;

@@ -34,6 +34,7 @@ struct statement {
 	int size;      /* bytes, compiled */
 	bool is_heavy; /* it was slow to compile, or has a long text */
 	struct tables tables; /* that it may write */
+	uint64_t inserts_into;
 	unsigned actions;
 	unsigned work;
 	enum pace pace;
@@ -152,6 +153,12 @@ unsigned statement_actions(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
 	return s == NULL ? ACTION_OTHER : s->actions;
+}
+
+uint64_t insert_target(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s != NULL && (s->actions & (ACTION_INSERT | ACTION_OTHER)) == ACTION_INSERT ? s->inserts_into : 0;
 }
 
 /* Called after each step of a write. One that has changed no row does not count: else a worker that looks for a job, in a transaction
@@ -313,6 +320,7 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 		return SQLITE_ERROR;
 	}
 	c->run->actions = c->run->work = 0;
+	c->run->inserts_into = 0;
 	c->commit->compiled = (struct tables){ 0 };
 	c->run->searches = 0;
 	c->run->is_privileged = false;
@@ -392,6 +400,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 		/* A virtual table that has connected meanwhile may have compiled writes of its own. */
 		s->actions = only_reads(*out) ? c->run->actions & ~ACTIONS_ON_ROWS : c->run->actions;
 		s->tables = c->commit->compiled;
+		s->inserts_into = c->run->inserts_into;
 		s->work = c->run->work;
 		s->size = sqlite3_stmt_status(*out, SQLITE_STMTSTATUS_MEMUSED, 0);
 		s->is_heavy = length > MOST_LENGTH || worked_ms() - begun > MOST_QUICK_MS;
