@@ -16,6 +16,8 @@ _MAX_STATEMENT = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
 _OLD_ROWS = "temp.dqlite_old_rows"  #: one batch of them
 _COUNTS = "temp.dqlite_counts"  #: for each batch, how many rows were missing and restored
+_ORPHANS = "temp.dqlite_orphans"  #: the table's rows that had no parent before the script
+_ADOPTION = "temp.dqlite_adoption"  #: how many rows of any table lacked their parent in the table
 
 
 def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
@@ -49,7 +51,7 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
         early = [sql for sql in others if sql.upper().startswith("CREATE INDEX")]
     yield from early
 
-    yield from _inserts(database, table)
+    yield from _refusing_orphans(database, table, _inserts(database, table))
     yield from _sequence(database, table)
     yield from (sql for sql in others if sql not in early)
 
@@ -57,6 +59,59 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
 def _refers_to_itself(database: sqlite3.Connection, table: str) -> bool:
     query = """SELECT 1 FROM pragma_foreign_key_list(?) WHERE "table" = ? COLLATE NOCASE"""
     return bool(database.execute(query, [table, table]).fetchall())
+
+
+def _refusing_orphans(
+    database: sqlite3.Connection, table: str, inserts: Iterator[str]
+) -> Iterator[str]:
+    """Yield `inserts` in a transaction that rolls back if SQLite overlooks a missing parent.
+
+    SQLite only counts violations, so an old orphan that gets its parent back cancels a new one.
+    Other cases are left to SQLite, since a deferred key may get its parent later.
+    """
+    query = 'SELECT DISTINCT "table" FROM pragma_foreign_key_list(?) ORDER BY 1'
+    parents = " or ".join(repr(name) for (name,) in database.execute(query, [table]))
+    if not parents:
+        yield from inserts
+        return
+
+    name = _literal(table)
+    is_enforced = "(SELECT foreign_keys FROM pragma_foreign_keys)"
+    # In a table WITHOUT ROWID, all orphans have the rowid NULL, so they are counted.
+    orphans = (
+        f"SELECT \"rowid\" AS id, fkid, count(*) AS n FROM pragma_foreign_key_check({name}, 'main')"
+        f" WHERE {is_enforced} GROUP BY 1, 2"
+    )
+    has_new_orphans = (
+        f"EXISTS (SELECT 1 FROM ({orphans}) AS live WHERE n > ifnull((SELECT n FROM {_ORPHANS}"
+        " AS old WHERE old.id IS live.id AND old.fkid = live.fkid), 0))"
+    )
+    waiting = (
+        "SELECT count(*) FROM (SELECT DISTINCT m.name FROM main.sqlite_master AS m,"
+        " pragma_foreign_key_list(m.name, 'main') AS k"
+        f" WHERE m.type = 'table' AND k.\"table\" = {name} COLLATE NOCASE) AS child"
+        " CROSS JOIN pragma_foreign_key_check(child.name, 'main')"
+        f" WHERE {is_enforced} AND parent = {name} COLLATE NOCASE"
+    )
+    failure = quoted(
+        f"FOREIGN KEY of {table!r}: restored rows would have no parent in {parents};"
+        " restore or insert those parents first"
+    )
+
+    drops = [f"DROP TABLE IF EXISTS {each};" for each in (_ORPHANS, _ADOPTION)]
+    yield from drops
+    yield "SAVEPOINT dqlite_restore;"
+    yield f"CREATE TABLE {_ORPHANS} (id, fkid, n, UNIQUE (id, fkid));"
+    yield f"CREATE TABLE {_ADOPTION} (waiting NOT NULL, CONSTRAINT {failure} CHECK (waiting >= 0));"
+    yield f"INSERT INTO {_ORPHANS} {orphans};"
+    yield f"INSERT INTO {_ADOPTION} {waiting};"
+    yield from inserts
+    yield (
+        f"UPDATE OR ROLLBACK {_ADOPTION} SET waiting = -1"
+        f" WHERE waiting > 0 AND {has_new_orphans} AND waiting > ({waiting});"
+    )
+    yield from drops
+    yield "RELEASE dqlite_restore;"
 
 
 def _if_not_exists(sql: str) -> str:

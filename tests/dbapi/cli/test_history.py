@@ -244,6 +244,119 @@ def test_table_restore_stores_nothing_if_a_parent_in_the_table_is_missing(run, u
     assert execute(url, "SELECT * FROM t") == []
 
 
+FORUM = """
+CREATE TABLE user (id INTEGER PRIMARY KEY);
+CREATE TABLE t (id INTEGER PRIMARY KEY, author REFERENCES user {deferred}) {without_rowid};
+INSERT INTO user VALUES (1), (2);
+INSERT INTO t VALUES (1, 2), (2, 1), (3, 9);
+"""
+
+
+def forum(run, url, replies="reply", deferred="", without_rowid=""):
+    """Return the script for `t`, after deleting two rows. One has a reply; row 3 is an orphan."""
+    schema = FORUM.format(deferred=deferred, without_rowid=without_rowid)
+    if replies == "t":
+        schema += "ALTER TABLE t ADD parent REFERENCES t; UPDATE t SET parent = 2 WHERE id = 3"
+    else:
+        schema += (
+            f"CREATE TABLE reply (parent REFERENCES t {deferred}); INSERT INTO reply VALUES (2)"
+        )
+    execute(f"{url}?foreign_keys=false", *schema.split(";"))
+    text = run("restore", url, "--at", "now", "--table", "t").stdout
+    execute(f"{url}?foreign_keys=false", "DELETE FROM t WHERE id < 3")
+    return text
+
+
+@pytest.mark.parametrize("flags", [[], ["--transaction"]])
+@pytest.mark.parametrize(
+    ("replies", "without_rowid"), [("t", ""), ("reply", ""), ("reply", "WITHOUT ROWID")]
+)
+def test_table_restore_refuses_a_new_orphan_although_it_adopts_an_old_one(
+    run, url, flags, replies, without_rowid
+):
+    text = forum(run, url, replies, without_rowid=without_rowid)
+    execute(f"{url}?foreign_keys=false", "DELETE FROM user WHERE id = 2")
+    done = run("sql", f"{url}?foreign_keys=true", *flags, text=text)
+    assert done.exit_code == exit_status.FAILED
+    assert "restored rows would have no parent in" in done.stderr
+    assert execute(url, "SELECT id FROM t") == [(3,)]
+
+    execute(url, "INSERT INTO user VALUES (2)")
+    done = run("sql", f"{url}?foreign_keys=true", *flags, text=text)
+    assert execute(url, "SELECT id FROM t") == [(1,), (2,), (3,)], done.stderr
+
+
+def test_table_restore_leaves_no_orphan_to_commit_after_its_error(run, url):
+    text = forum(run, url)
+    execute(f"{url}?foreign_keys=false", "DELETE FROM user WHERE id = 2")
+    with closing(dqlite_dbapi.connect(url, foreign_keys=True)) as connection:
+        with pytest.raises(dqlite_dbapi.IntegrityError, match="no parent in 'user'"):
+            connection.executescript(text)
+        connection.commit()
+    assert execute(url, "SELECT id FROM t") == [(3,)]
+
+
+def test_table_restore_allows_orphans_if_foreign_keys_are_off(run, url):
+    text = forum(run, url)
+    execute(f"{url}?foreign_keys=false", "DELETE FROM user")
+    done = run("sql", f"{url}?foreign_keys=false", text=text)
+    assert execute(url, "SELECT count(*) FROM t") == [(3,)], done.stderr
+
+
+def test_table_restore_lets_a_deferred_key_get_its_parent_later(run, url):
+    text = forum(run, url, deferred="DEFERRABLE INITIALLY DEFERRED")
+    execute(f"{url}?foreign_keys=false", "DELETE FROM reply", "DELETE FROM user WHERE id = 2")
+    text += "INSERT INTO user VALUES (2);"
+    done = run("sql", f"{url}?foreign_keys=true", "--transaction", text=text)
+    assert execute(url, "SELECT count(*) FROM t") == [(3,)], done.stderr
+
+
+TASKS = [
+    "CREATE TABLE task (id INTEGER PRIMARY KEY, title)",
+    "CREATE TABLE counter AS SELECT 0 AS n",
+    "CREATE VIRTUAL TABLE search USING fts5(title)",
+    """CREATE TRIGGER added AFTER INSERT ON task BEGIN
+        DELETE FROM search WHERE rowid = new.id;
+        UPDATE counter SET n = n + 1;
+        INSERT INTO search (rowid, title) VALUES (new.id, new.title);
+    END""",
+    "CREATE TRIGGER edited AFTER UPDATE ON task BEGIN UPDATE counter SET n = n + 1; END",
+    f"INSERT INTO task SELECT value, 'old' FROM json_each('{list(range(200))}')",
+]
+
+
+@pytest.mark.parametrize("flags", [[], ["--transaction"]])
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL"])
+def test_history_lists_a_replace_only_for_the_children_that_it_changes(run, url, action, flags):
+    url += "?foreign_keys=true"
+    execute(
+        url,
+        *TASKS,
+        f"CREATE TABLE note (task REFERENCES task ON DELETE {action})",
+        "INSERT INTO note SELECT id % 2 FROM task LIMIT 150",
+    )
+    for statement in (
+        "REPLACE INTO task SELECT id + 200, 'new' FROM task",
+        "REPLACE INTO task SELECT id, 'without children' FROM task WHERE id > 1",
+        "INSERT INTO task SELECT * FROM task WHERE 1 ON CONFLICT DO UPDATE SET title = 'upsert'",
+        "REPLACE INTO task SELECT id, 'with children' FROM task",
+    ):
+        assert run("sql", url, statement, *flags).exit_code == exit_status.DONE
+
+    database = dqlite_dbapi.parse_options(url).database
+    lines = run("history", url, "--most", 1000).stdout.splitlines()
+    listed = [line.replace("|", " ").split()[-2:] for line in lines if f" {database} " in line]
+    assert listed == [["150", "deleted"]]
+
+
+def test_history_lists_a_replace_with_many_parameter_sets(run, url):
+    execute(url, *TASKS, "CREATE TABLE note (task REFERENCES task ON DELETE CASCADE)")
+    execute(url, "INSERT INTO note SELECT id FROM task")
+    with closing(dqlite_dbapi.connect(url, autocommit=True, foreign_keys=True)) as connection:
+        connection.executemany("REPLACE INTO task VALUES (?, 'new')", [[n] for n in range(120)])
+    assert before(run, url, "deleted")
+
+
 def test_restore_warns_that_only_the_last_table_counts(run, orders):
     done = run("restore", orders, "--at", "now", "--table", "users", "--table", "orders")
     assert done.exit_code == exit_status.DONE
