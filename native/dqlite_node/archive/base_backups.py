@@ -17,6 +17,7 @@ from itertools import takewhile
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
+from dqlite_node.archive.base_check import BaseCheck
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.bucket import LIFECYCLE_HINT, StoreTimeout
 from dqlite_node.archive.generation import Generation
@@ -88,6 +89,8 @@ class BaseBackups:
         self._archive: Objects | None = None
         self._known: tuple[tuple[str, int], BaseBackup | None] = (_NONE, None)  # the newest one
         self._was_disputed = False  # so the operator may have kept other rows than the archive has
+        self._base_check = BaseCheck(self._check_expiry)
+        self._is_newest_damaged = False
         self._is_finishing = False
         self._deadline = math.inf  # for an optional backup during a stop (monotonic)
         self._has_cleaned = False
@@ -191,9 +194,7 @@ class BaseBackups:
         if self._known[0] != position.key:
             self._known = (position.key, Generation(archive, position.generation).newest_base)
 
-        if self._is_due(position):
-            self._known = (position.key, self._store(archive, position))
-            self._was_disputed = False
+        self._store_if_due(archive, position)
 
         if self._is_finishing:
             is_expiry_due = self._must_expire()
@@ -201,17 +202,49 @@ class BaseBackups:
             is_expiry_due = time.monotonic() > self._next_clean
         if is_expiry_due:
             self._expire(archive, position.generation)
+            if self._is_newest_damaged:  # a member that stops takes no further step
+                self._store_if_due(archive, position)
+
+    def _store_if_due(self, archive: Objects, position: Position) -> None:
+        if self._is_due(position):
+            self._known = (position.key, self._store(archive, position))
+            self._was_disputed = self._is_newest_damaged = False
 
     def _expire(self, archive: Objects, generation: int) -> None:
         self._next_clean = time.monotonic() + EXPIRY_INTERVAL
+        self._base_check.damage.clear()
         try:
-            remove_older(archive, self._kept_since(archive, generation) / 1e6)
+            remove_older(archive, self._kept_since(archive, generation) / 1e6, self._base_check)
         except StoreTimeout as error:  # a refusal gets no warning: a store may forbid deleting
             _log.warning(
                 "member %s could not expire old data, because a request timed out: %s; %s",
                 self._settings.address, error.message, LIFECYCLE_HINT,
             )  # fmt: skip
+        finally:  # also if the store forbids deleting
+            if self._base_check.damage:
+                self._note_damage(Generation(archive, generation))
         self._has_cleaned = True
+
+    def _note_damage(self, own: Generation) -> None:
+        """Warn of a damaged backup, and ask for a new one unless the newest is intact."""
+        reason = self._base_check.damage[0].message
+        base = own.newest_base  # notes in `own.damage` if it skips a later record
+        is_intact = base and not own.damage and self._base_check.is_intact(own, base)
+        self._is_newest_damaged = not is_intact
+        _log.warning(
+            "member %s cannot read back a copy of the databases, and keeps the older data that"
+            " restores need: %s; %s. Check the archive's storage",
+            self._settings.address, reason,
+            "a later copy is intact" if is_intact else "it stores a new copy",
+        )  # fmt: skip
+
+    def _check_expiry(self) -> None:
+        """Raise Abandoned if reading a backup back holds up a first backup, or is another's job."""
+        position = self._position()
+        if not self._may_write() or (position is not None and not self.has_base(position)):
+            raise Abandoned
+        if time.monotonic() > self._deadline and self._has_successor():
+            raise Abandoned
 
     def _kept_since(self, archive: Objects, generation: int) -> int:
         """Return the oldest timestamp to retain. Clock jumps do not affect it.
@@ -238,7 +271,7 @@ class BaseBackups:
         newest = self.newest(position)
         if record.index + 1 < position.start.first or not record.index or self._may_be_wrong():
             return False
-        if self._was_disputed or not self.has_base(position):
+        if self._was_disputed or self._is_newest_damaged or not self.has_base(position):
             return True
         if self._is_finishing and not (self._is_small() and self._must_expire()):
             return False
@@ -335,14 +368,17 @@ class BaseBackups:
         return new
 
 
-def remove_older(archive: Objects, cutoff: float) -> None:
-    """Delete what only restores to before `cutoff`, a timestamp in seconds, would need."""
+def remove_older(archive: Objects, cutoff: float, check: BaseCheck | None = None) -> None:
+    """Delete what only restores to before `cutoff`, a timestamp in seconds, would need.
+
+    A base replaces older data only if `check` finds it intact.
+    """
     until = cutoff * 1e6
     generations = Generation.all(archive)
     all_branches = branches(archive)
     if not all(each.closed for each in all_branches):
         return  # the main line has the past of all sides, which may want to keep more of it
-    _remove_from_main_line(archive, generations, until)
+    _remove_from_main_line(archive, generations, until, check or BaseCheck())
 
     # Without a branch that was kept, the main line would give the other side's rows for its times.
     first = min(archive.generations(), default=0) if all_branches else 0
@@ -350,14 +386,16 @@ def remove_older(archive: Objects, cutoff: float) -> None:
     _remove_branches(archive, needless, until)
 
 
-def _remove_from_main_line(archive: Objects, generations: list[Generation], until: float) -> None:
+def _remove_from_main_line(
+    archive: Objects, generations: list[Generation], until: float, check: BaseCheck
+) -> None:
     # The newest generation that reaches back so far makes the ones before it needless.
     for index in reversed(range(_count_begun(generations, until))):
         kept = generations[index]
         if kept.start is None or kept.start.at > until:
             continue
 
-        base = _last_base(kept, until)
+        base = _last_base(kept, until, check)
         if (base or kept.has_whole_log) and not kept.is_superseded:
             _remove_generations_before(kept, generations)
             _remove_terms(kept)
@@ -389,21 +427,17 @@ def _count_begun(generations: list[Generation], until: float) -> int:
     return bisect_right(generations, until, key=start_of)
 
 
-def _last_base(generation: Generation, until: float) -> BaseBackup | None:
+def _last_base(generation: Generation, until: float, check: BaseCheck) -> BaseBackup | None:
     """Return the newest base from which the timestamp `until` can be restored."""
     older = list(takewhile(lambda each: each.at <= until, generation.oldest_bases()))
-    usable = filter(generation.is_usable, reversed(older))
-    return next((each for each in usable if _has_all_chunks(generation, each)), None)
+    check.damage += (error for name, error in generation.damage.items() if "/base/" in name)
 
-
-def _has_all_chunks(generation: Generation, base: BaseBackup) -> bool:
-    folder = f"{generation.number:06}/data/{base.folder}/"
-    needed = {
-        f"{folder}{file_no}-{number:06}"
-        for file_no, count in enumerate(base.chunks)
-        for number in range(count)
-    }
-    return not needed or needed.issubset(generation.contents.names(folder))
+    for base in reversed(older):
+        # Once its predecessors have expired, a base is not read again, not even after a restart.
+        is_oldest = base is older[0] and not generation.previous and not generation.has_whole_log
+        if (is_oldest or check.is_intact(generation, base)) and generation.is_usable(base):
+            return base
+    return None
 
 
 def _has_expired(generation: Generation, base: BaseBackup) -> bool:

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from dqlite_node.archive.base_backups import remove_older
+from dqlite_node.archive.base_backups import BaseBackups, remove_older
 from dqlite_node.archive.branches import add_branch, branches, close_branches
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import Cluster, Previous, Start, Term, segment_name
+from dqlite_node.archive.objects import BaseBackup, Cluster, Previous, Start, Term, segment_name
 from dqlite_node.archive.reader import Archive
-from tests.node.archive.made_up import check, store_base
+from dqlite_node.errors import ArchiveError
+from tests.node.archive.made_up import check, follow, store_base
 from tests.node.archive.test_chosen_side import commits, store
 from tests.node.archive.test_damage import write
 
@@ -32,9 +33,13 @@ def expire(archive, stamp):
 
 
 @pytest.fixture
-def bases(archive, log, make_writer):
+def writer(make_writer):
+    return make_writer()
+
+
+@pytest.fixture
+def bases(archive, log, writer):
     """Two base backups, each followed by two segments."""
-    writer = make_writer()
     write(log, writer)
     for _ in range(2):
         store_base(log, writer)
@@ -63,6 +68,124 @@ def test_older_base_backup_stays_for_times_during_the_next_upload(archive, log, 
     during_upload = newer.transaction_at + 10
     expire(archive, during_upload)
     check(archive, log, during_upload)
+
+
+def start_leader(log, writer):
+    """Return a function that runs the hourly expiry of a new leader, which retains no past."""
+    follow(writer._checkpointer.base, log)
+    backups = BaseBackups(writer._settings, writer._checkpointer, lambda: writer._position)
+    backups._archive = writer._archive
+    backups._kept_since = lambda *_: log.stamp
+
+    def maintain():
+        backups._next_clean = 0
+        backups._maintain(writer._position)
+
+    return maintain
+
+
+def change_a_byte(archive, name):
+    content = bytearray(archive.store.read(name))
+    content[len(content) // 2] ^= 1
+    archive.store.remove([name])
+    archive.store.create(name, bytes(content))
+
+
+def check_expiry_after_damage(archive, log, writer, kind):
+    """Damage the last object of a kind; the older base must stay until a new one replaces it."""
+    older = Generation(archive, 1).bases[0]
+    name = archive.names(f"000001/{kind}/")[-1]
+    change_a_byte(archive, name)
+
+    maintain = start_leader(log, writer)
+    maintain()
+    check(archive, log, older.at)
+    newest = Generation(archive, 1).newest_base
+    assert newest.index == log.index
+
+    maintain()
+    assert Generation(archive, 1).bases == [newest]
+    check(archive, log, log.stamp)
+    assert archive.check()
+    return name
+
+
+@pytest.mark.usefixtures("bases")
+@pytest.mark.parametrize("kind", ["data", "base"])
+def test_damaged_base_backup_is_replaced_before_older_data_expires(
+    archive, log, writer, caplog, kind
+):
+    name = check_expiry_after_damage(archive, log, writer, kind)
+    assert f"{name} is damaged; it stores a new copy" in caplog.text
+
+
+def test_damaged_base_backup_is_not_replaced_again_after_each_restart(archive, log, writer, bases):
+    change_a_byte(archive, archive.names("000001/data/")[-1])
+    cutoff = bases[1].at
+    store_base(log, writer)
+    backups = BaseBackups(writer._settings, writer._checkpointer, lambda: writer._position)
+    backups._kept_since, backups._next_clean = lambda *_: cutoff, 0
+    backups._maintain(writer._position)
+    assert len(Generation(archive, 1).bases) == 3
+
+
+@pytest.mark.parametrize("may_delete", [True, False])
+def test_expiry_reads_a_base_backup_once(
+    archive, log, writer, bases, requests, monkeypatch, may_delete
+):
+    chunks = archive.names(f"000001/data/{bases[1].folder}/")
+    if not may_delete:
+        monkeypatch.setattr(writer._archive.store, "remove", lambda _names: None)
+    maintain = start_leader(log, writer)
+    maintain()
+    maintain()
+    if may_delete:
+        start_leader(log, writer)()
+    assert [name for kind, name in requests if kind == "read" and "/data/" in name] == chunks
+
+
+def test_store_that_fails_during_the_check_is_not_taken_for_damage(
+    archive, log, writer, bases, monkeypatch, caplog
+):
+    def read(name, real=writer._archive.store.read):
+        if "/data/" in name:
+            raise ArchiveError("connection refused")
+        return real(name)
+
+    maintain = start_leader(log, writer)
+    with monkeypatch.context() as patch:
+        patch.setattr(writer._archive.store, "read", read)
+        with pytest.raises(ArchiveError, match="connection refused"):
+            maintain()
+    assert Generation(archive, 1).bases == bases
+    maintain()
+    assert Generation(archive, 1).bases == bases[1:]
+    assert "cannot read back" not in caplog.text
+
+
+def test_log_stays_if_the_first_base_backup_is_damaged(archive, log, writer):
+    write(log, writer, 2)
+    store_base(log, writer)
+    write(log, writer)
+    change_a_byte(archive, archive.names("000001/data/")[0])
+    expire(archive, log.stamp)
+    check(archive, log)
+
+
+def test_generation_stays_if_the_base_backup_of_the_next_is_damaged(archive):
+    store(archive, 1, 1, [10, 20])
+    archive.begin(2, Start(3, 30, 2, 20))
+    archive.put("000002/data/copy/0-000000", b"pages")
+    archive.put_base(2, BaseBackup("copy", 2, 20, 2, 20, ["app"], [1], 0, 0))
+    content = archive.store.read("000002/data/copy/0-000000")
+    change_a_byte(archive, "000002/data/copy/0-000000")
+    expire(archive, 45)
+    assert archive.generations() == [1, 2]
+
+    archive.store.remove(["000002/data/copy/0-000000"])
+    archive.store.create("000002/data/copy/0-000000", content)
+    expire(archive, 45)
+    assert archive.generations() == [2]
 
 
 # --- generations ----------------------------------------------------------------------------------

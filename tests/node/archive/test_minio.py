@@ -19,6 +19,7 @@ from dqlite_node.errors import ArchiveError
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.made_up import restored, store_base
 from tests.node.archive.test_damage import write
+from tests.node.archive.test_expiry import check_expiry_after_damage
 from tests.node.archive.test_merger import merge
 from tests.support.components import need
 from tests.support.ports import reserve_port
@@ -113,3 +114,14 @@ def test_archive_works_with_object_lock_and_the_documented_lifecycle_rule(
     assert archive.check()
     with pytest.raises(ArchiveError, match="does not reach back"):
         restored(archive, early)
+
+
+def test_damaged_base_backup_is_replaced_before_older_data_expires(s3, log, make_writer):
+    s3.create_bucket(Bucket="backups")
+    writer = make_writer()
+    writer._archive = archive = Archive("s3://backups/books")
+    for _ in range(2):
+        write(log, writer)
+        store_base(log, writer)
+    write(log, writer)
+    check_expiry_after_damage(archive, log, writer, "data")
