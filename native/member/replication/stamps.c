@@ -57,7 +57,7 @@ void note_rows(struct connection *c, unsigned actions, sqlite3_int64 cascaded)
 		c->commit->changed_rows += count;
 		c->commit->affected_rows += count > 0 ? affected : 0;
 	} else if (cascaded > 0) {
-		c->commit->changed_by |= ACTION_DELETE;
+		c->commit->changed_by |= ACTION_DELETE | ACTION_UPDATE; /* the replaced rows are still there */
 		c->commit->affected_rows += cascaded;
 	}
 }

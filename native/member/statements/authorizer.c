@@ -302,7 +302,9 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	if (is_write(action) || changes_schema(action)) {
 		c->run->work |= WORK_ROWS;
 		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;
-		c->run->actions |= trigger == NULL ? action_on_rows(action, a) : 0;
+		/* ON DELETE SET NULL has no trigger's name either, but does not make an UPDATE of a DELETE. */
+		bool sets_null = action == SQLITE_UPDATE && (c->run->actions & ACTIONS_ON_ROWS) == (ACTION_WRITE | ACTION_DELETE);
+		c->run->actions |= trigger == NULL && !sets_null ? action_on_rows(action, a) : 0;
 		c->run->actions |= action == SQLITE_ALTER_TABLE ? ACTION_ALTER : 0;
 		c->run->has_temporary |= action >= SQLITE_CREATE_TEMP_INDEX && action <= SQLITE_CREATE_TEMP_VIEW;
 		/* A function or a virtual table of a SELECT may run statements. libdqlite would not replicate what

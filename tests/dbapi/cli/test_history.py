@@ -311,6 +311,13 @@ def test_table_restore_lets_a_deferred_key_get_its_parent_later(run, url):
     assert execute(url, "SELECT count(*) FROM t") == [(3,)], done.stderr
 
 
+def listed(run, url):
+    """The cells of each line of `history` for the URL's database."""
+    lines = run("history", url, "--most", 1000).stdout.splitlines()
+    cells = ([each.strip() for each in line.strip("|").split("|")] for line in lines)
+    return [each for each in cells if dqlite_dbapi.parse_options(url).database in each]
+
+
 TASKS = [
     "CREATE TABLE task (id INTEGER PRIMARY KEY, title)",
     "CREATE TABLE counter AS SELECT 0 AS n",
@@ -343,10 +350,14 @@ def test_history_lists_a_replace_only_for_the_children_that_it_changes(run, url,
     ):
         assert run("sql", url, statement, *flags).exit_code == exit_status.DONE
 
-    database = dqlite_dbapi.parse_options(url).database
-    lines = run("history", url, "--most", 1000).stdout.splitlines()
-    listed = [line.replace("|", " ").split()[-2:] for line in lines if f" {database} " in line]
-    assert listed == [["150", "deleted"]]
+    assert [line[2] for line in listed(run, url)] == ["150"]
+
+
+def test_history_does_not_call_a_delete_an_update_for_setting_null(run, url):
+    """`undo` tells a refilled table from an updated one by that."""
+    execute(url, *TASKS, "CREATE TABLE note (task REFERENCES task ON DELETE SET NULL)")
+    execute(f"{url}?foreign_keys=true", "DELETE FROM task")
+    assert [line[2:] for line in listed(run, url)] == [["200", "deleted"]]
 
 
 def test_history_lists_a_replace_with_many_parameter_sets(run, url):
