@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "wait-for-changes.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "locks.md"
 TABLE = "CREATE TABLE jobs (id INTEGER PRIMARY KEY AUTOINCREMENT, task, due NOT NULL DEFAULT 0)"
 WORKERS, PATIENCE = 4, 120
 
