@@ -48,6 +48,7 @@ OTHER_TESTS = (
     *FUZZ,
     "tests/*test_*",
     "tests/checkers/*",
+    "tests/costs/*",
     "benchmarks/*",
 )
 TESTS = (*MEMBER_TESTS, *NODE_TESTS, *OTHER_TESTS, *MANUAL)

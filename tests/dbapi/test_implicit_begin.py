@@ -222,30 +222,6 @@ def test_concurrent_create_if_not_exists_and_insert_all_succeed(connect):
     assert rows(connect(), "SELECT count(*) FROM t") == [40]
 
 
-@pytest.mark.parametrize(
-    "options", [{}, {"begin": "concurrent"}, {"begin": "concurrent", "ordered_keys": False}]
-)
-def test_implicit_begin_needs_no_extra_request(connect, other, monkeypatch, options):
-    connection = connect(**options)
-    session, sent = connection.executor.session, []
-    call = type(session).call
-
-    def count(self, message, *others):
-        sent.append(self)
-        return call(self, message, *others)
-
-    monkeypatch.setattr(type(session), "call", count)
-    for script, requests in (
-        (["INSERT INTO t VALUES (1)"], 2),
-        (["CREATE TABLE u (a)"], 2),
-    ):
-        sent.clear()
-        for sql in script:
-            connection.execute(sql)
-        connection.commit()
-        assert sent.count(session) == requests, script
-
-
 @pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize("size", [1, 100_000])
 def test_a_concurrent_first_write_lets_other_writers_in(connect, other, has_flag, size):

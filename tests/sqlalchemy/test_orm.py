@@ -75,44 +75,6 @@ def test_bulk_add_assigns_each_object_its_stored_primary_key(session, kind):
     assert {(row.id, row.name) for row in rows} == {tuple(row) for row in stored}
 
 
-@pytest.fixture
-def statements(db):
-    """Texts of the INSERT statements that the engine has sent."""
-    sent = []
-
-    @sa.event.listens_for(db, "before_cursor_execute")
-    def note(connection, cursor, statement, parameters, context, executemany):
-        if statement.startswith("INSERT"):
-            sent.append(statement)
-
-    return sent
-
-
-def test_a_flush_of_many_rows_is_few_statements(db, session, statements):
-    rows = [Author(name=f"row {number}") for number in range(1000)]
-    session.add_all(rows)
-    session.flush()
-    if db.dialect.insert_executemany_returning:
-        limit = db.dialect.insertmanyvalues_max_parameters
-        assert len(statements) == -(-len(rows) // min(limit, 1000))
-    keys = [row.id for row in rows]
-    assert keys == sorted(set(keys))
-    stored = session.execute(sa.select(Author.id, Author.name)).all()
-    assert [(row.id, row.name) for row in rows] == [tuple(row) for row in stored]
-
-
-@pytest.mark.parametrize("known_keys", [True, False])
-def test_inserts_without_returning_are_few_statements(session, statements, known_keys):
-    rows = [{"name": f"row {number}"} for number in range(500)]
-    if known_keys:
-        session.add_all(Ticket(id=number, **row) for number, row in enumerate(rows, 1))
-        session.flush()
-    else:
-        session.execute(sa.insert(Ticket), rows)
-    assert len(statements) <= 4
-    assert session.scalar(sa.select(sa.func.count(Ticket.id))) == 500
-
-
 def test_bulk_insert_fails_rather_than_mismatch_random_rowids(db, session):
     session.add(Author(id=2**63 - 1, name="the largest key"))
     session.flush()

@@ -1,0 +1,159 @@
+"""Jobs of programs that use the driver: connections, cursors, batches and pools."""
+
+from __future__ import annotations
+
+TABLE = "CREATE TABLE item (id INTEGER PRIMARY KEY, name TEXT)"
+INSERT = "INSERT INTO item (name) VALUES (?)"
+COUNT = "SELECT count(*) FROM item"
+
+
+def add_items(count):
+    """Return a statement that adds so many rows."""
+    return (
+        f"WITH n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < {count})"
+        " INSERT INTO item (name) SELECT 'tea' FROM n"
+    )
+
+
+def used_connection(site, **options):
+    """Return a connection that has written before; the first write costs an enrolment."""
+    site.prepare(TABLE)
+    db = site.connect(**options)
+    db.execute("DELETE FROM item")
+    db.commit()
+    return db
+
+
+def connect_and_query(site, connections):
+    site.prepare(TABLE)
+    with site.measured():
+        for _ in range(connections):
+            assert site.connect().execute(COUNT).fetchall() == [(0,)]
+
+
+def connect_and_write(site, connections):
+    site.prepare(TABLE)
+    with site.measured():
+        for _ in range(connections):
+            db = site.connect()
+            db.execute(INSERT, ["tea"])
+            db.commit()
+
+
+def queries(site, count):
+    cursor = used_connection(site).cursor()
+    with site.measured():
+        for _ in range(count):
+            assert cursor.execute(COUNT).fetchone() == (0,)
+
+
+def fetch_row_by_row(site, rows):
+    site.prepare(TABLE, add_items(rows))
+    db = site.connect()
+    db.execute(COUNT).fetchall()
+    with site.measured():
+        assert len(list(db.execute("SELECT * FROM item"))) == rows
+
+
+def autocommit_writes(site, count):
+    db = used_connection(site, autocommit=True)
+    with site.measured():
+        for _ in range(count):
+            db.execute(INSERT, ["tea"])
+
+
+def write_and_commit(site, count, **options):
+    db = used_connection(site, **options)
+    with site.measured():
+        for _ in range(count):
+            db.execute(INSERT, ["tea"])
+            db.commit()
+
+
+def concurrent_write_and_commit(site, count):
+    write_and_commit(site, count, begin="concurrent")
+
+
+def concurrent_write_with_unordered_keys(site, count):
+    write_and_commit(site, count, begin="concurrent", ordered_keys=False)
+
+
+def create_table_and_commit(site, count, **options):
+    db = used_connection(site, **options)
+    with site.measured():
+        for number in range(count):
+            db.execute(f"CREATE TABLE t{number} (a)")
+            db.commit()
+
+
+def concurrent_create_table_and_commit(site, count):
+    create_table_and_commit(site, count, begin="concurrent")
+
+
+def concurrent_create_table_with_unordered_keys(site, count):
+    create_table_and_commit(site, count, begin="concurrent", ordered_keys=False)
+
+
+def writes_in_a_transaction_block(site, count):
+    db = used_connection(site)
+    with site.measured(), db.transaction():
+        for _ in range(count):
+            db.execute(INSERT, ["tea"])
+
+
+def executemany_and_commit(site, rows):
+    db = used_connection(site)
+    with site.measured():
+        assert db.executemany(INSERT, [["tea"]] * rows).rowcount == rows
+        db.commit()
+
+
+def script_in_a_transaction(site, statements):
+    db = used_connection(site)
+    inserts = "INSERT INTO item (name) VALUES ('tea');" * statements
+    with site.measured():
+        db.executescript(f"BEGIN; {inserts} COMMIT")
+    assert db.execute(COUNT).fetchall() == [(statements,)]
+
+
+def batch(site, statements):
+    db = used_connection(site)
+    with site.measured():
+        assert len(db.execute_batch([(INSERT, ["tea"])] * statements)) == statements
+
+
+def batch_in_an_open_transaction(site, statements):
+    db = used_connection(site)
+    db.execute(INSERT, ["tea"])
+    with site.measured():
+        assert len(db.execute_batch([(INSERT, ["tea"])] * statements)) == statements
+
+
+def fill_a_pool(site, connections):
+    site.prepare(TABLE)
+    with site.measured():
+        site.pool(min_size=connections).wait(60)
+
+
+def _used_pool(site):
+    site.prepare(TABLE)
+    pool = site.pool(min_size=1, max_size=1)
+    with pool.connection() as db:
+        db.execute(INSERT, ["tea"])
+    return pool
+
+
+def pooled_queries(site, count):
+    pool = _used_pool(site)
+    with site.measured():
+        for _ in range(count):
+            with pool.connection() as db:
+                assert db.execute(COUNT).fetchall() == [(1,)]
+
+
+def pooled_writes(site, count):
+    pool = _used_pool(site)
+    with site.measured():
+        for _ in range(count):
+            with pool.connection() as db:
+                db.execute(INSERT, ["tea"])
