@@ -49,15 +49,30 @@ def ours(single, database):
         yield connection
 
 
+def changes(connection, function):
+    """Return the characters that a SQL function changes, with its results."""
+    results = connection.scalar(sa.select(function(ALL)))
+    return {old: new for old, new in zip(ALL, results, strict=True) if old != new}
+
+
 def test_manual_lists_the_characters_that_differ(ours, theirs):
-    lowered = dict(zip(ALL, theirs.scalar(sa.select(sa.func.lower(ALL))), strict=True))
-    folded = dict(zip(ALL, ours.scalar(sa.select(sa.func.unicode_fold(ALL))), strict=True))
-    matches_less = {each for each in ALL if folded[each] != folded[lowered[each]]}
-    matches_more = {each for each in ALL if lowered[each] != lowered[folded[each]]}
+    lower, fold = changes(theirs, sa.func.lower), changes(ours, sa.func.unicode_fold)
+    matches_less = {a for a, b in lower.items() if fold.get(a, a) != fold.get(b, b)}
+    matches_more = {a for a, b in fold.items() if lower.get(a, a) != lower.get(b, b)}
     differing = matches_less | matches_more
 
     assert {each for each in differing if not is_listed(each)} <= set(NEWER)
     assert {chr(end) for each in LISTED for end in (each[0], each[-1])} <= differing
+
+
+@pytest.fixture(scope="module")
+def by_fold():
+    """The letters that the manual does not list, grouped by their folded form."""
+    groups = defaultdict(str)
+    for letter in ALL[:0x10500]:
+        if letter.lower() != letter.upper() and not is_listed(letter):
+            groups[letter.casefold()] += letter
+    return groups
 
 
 def random_search(chance, word, cases):
@@ -84,12 +99,8 @@ def random_search(chance, word, cases):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_searches_find_the_same_rows(ours, theirs, seed):
+def test_random_searches_find_the_same_rows(ours, theirs, by_fold, seed):
     chance = random.Random(seed)
-    by_fold = defaultdict(str)
-    for letter in ALL[:0x10500]:
-        if not is_listed(letter):
-            by_fold[letter.casefold()] += letter
     groups = chance.sample([each for each in by_fold.values() if len(each) > 1], 4)
     groups += [by_fold[chance.choice("aikséωж").casefold()], by_fold["ss"]]
     cases = {letter: group for group in groups for letter in group}
