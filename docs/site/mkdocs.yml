@@ -98,7 +98,6 @@ nav:
           - topics/csv.md
       - Deploy:
           - topics/directory.md
-          - topics/app.md
           - topics/passwords.md
           - topics/tls.md
           - topics/security.md
@@ -106,7 +105,6 @@ nav:
           - topics/upgrade.md
       - Operate:
           - topics/observe.md
-          - topics/logging.md
           - topics/continuous-backup.md
       - Fix a problem:
           - topics/failures.md
@@ -131,7 +129,6 @@ nav:
           - reference/node.md
           - reference/directory.md
           - reference/roles.md
-          - reference/rights.md
           - reference/hazards.md
           - reference/engine.md
       - Operations:

@@ -1,4 +1,4 @@
-/* Who a client is, and what it may do (docs/reference/rights.md). */
+/* Who a client is, and what it may do (docs/topics/passwords.md). */
 #ifndef DQLITE_MEMBER_RIGHTS_H
 #define DQLITE_MEMBER_RIGHTS_H
 
