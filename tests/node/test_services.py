@@ -164,7 +164,7 @@ def test_systemd_cluster_starts_and_upgrades(machines):
         connection.execute("CREATE TABLE book (title)")
     before, as_usual, after = scripts("upgrade.md", "test_systemd_cluster_starts_and_upgrades")
     (with_an_empty_directory,) = scripts(
-        "../reference/compatibility.md", "test_systemd_cluster_starts_and_upgrades"
+        "../changelog.md", "test_systemd_cluster_starts_and_upgrades"
     )
     secret = add_user.splitlines(keepends=True)[0]
     here.shell(0, secret + before)
