@@ -186,9 +186,11 @@ class Supervisor:
 
     @property
     def status(self) -> str:
-        """`serving`, `joining` or `no space` while it runs.
+        """`serving`, `joining`, `no space` or `replaced` while the member runs.
 
-        Else `stopped` or `closed`, or, until it is started again, `crashed` or `disk error`.
+        `replaced` means that it no longer serves, because its cluster was recovered or restored.
+        Otherwise the status is `stopped` or `closed`, or, until the member is started again,
+        `crashed` or `disk error`.
         """
         self.follow_fork()
         process = self._process
