@@ -8,13 +8,13 @@ from sqlalchemy import ColumnElement
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 
 if TYPE_CHECKING:
-    from .base import DqliteDialectBase
+    from .typing_aliases import DialectArg
 
 
 class IlikeCompiler(SQLiteCompiler):
     """SQLite's statement compiler, extended to ignore the case of letters beyond ASCII."""
 
-    dialect: DqliteDialectBase
+    dialect: DialectArg
 
     def visit_ilike_case_insensitive_operand(self, element: Any, **kw: Any) -> str:
         """Compile one side of the comparison. SQL that may be stored in a schema keeps `lower`."""
