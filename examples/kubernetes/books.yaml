@@ -5,10 +5,12 @@ metadata:
   name: books
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true
+  publishNotReadyAddresses: true  # members must find each other before they are ready
   selector: {app: books}
   ports: [{port: 9001}]
 ---
+# Keeps a majority running when nodes are drained. It does not apply to rolling updates, which wait
+# for a missing pod only with the feature gate MaxUnavailableStatefulSet.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -24,8 +26,11 @@ metadata:
   name: books
 spec:
   serviceName: books
+  # For five members, name five in --cluster, add --voters=5, and set 5 here. To scale down again,
+  # set 3 here while all five are healthy, remove the two stopped members with
+  # `dqlite-py cluster remove`, and only then undo the other two changes.
   replicas: 3
-  podManagementPolicy: Parallel
+  podManagementPolicy: Parallel  # the first pod becomes ready only together with the others
   selector:
     matchLabels: {app: books}
   template:
@@ -33,10 +38,12 @@ spec:
       labels: {app: books}
     spec:
       terminationGracePeriodSeconds: 30
+      # A `restricted` namespace requires both security contexts, and an image with a numeric user.
       securityContext:
         runAsNonRoot: true
-        fsGroup: 1000
+        fsGroup: 1000  # lets the image's user write to the volume
         seccompProfile: {type: RuntimeDefault}
+      # Keeps a majority running when a node fails. With fewer nodes than pods, remove it.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -54,6 +61,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Members redirect clients to the leader's address. Without the namespace, that address
+            # would lead into the client's own namespace.
             - name: DOMAIN  # members store their addresses, so keep this value in an existing cluster
               value: books.$(POD_NAMESPACE).svc
             - name: DQLITE_SECRET_FILE  # for the member, its probe, and `kubectl exec`
@@ -64,10 +73,15 @@ spec:
             - --address=$(POD_NAME).$(DOMAIN):9001
             - --bind=0.0.0.0:9001
             - --cluster=books-0.$(DOMAIN):9001,books-1.$(DOMAIN):9001,books-2.$(DOMAIN):9001
+          # Succeeds when the member has caught up, so a rolling update waits for each replaced pod.
+          # Add no liveness probe: the service restarts a crashed member itself, and this command
+          # also fails while data is copied or there is no leader, where a restart does not help.
           readinessProbe:
             exec:
               command: [sh, -c, 'exec dqlite-py cluster ready "dqlite://$POD_NAME.$DOMAIN:9001/books"']
             timeoutSeconds: 5
+          # The cache follows the memory limit; without a limit, set --cache-size. Pods that exceed
+          # their request are evicted first.
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 1Gi}
@@ -75,6 +89,8 @@ spec:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /etc/books, readOnly: true}
       volumes:
+        # As a mounted file, the secret can be rotated without a restart. Allow two minutes for
+        # each step of the rotation.
         - name: secret
           secret: {secretName: books, defaultMode: 0440}
   volumeClaimTemplates:

@@ -81,6 +81,11 @@ class App(AppCompat):
             default is 1000.
         tiebreaker: For a small or distant member. It votes and has the data, but hands leadership
             to a voter with a lower weight as soon as one can take it.
+            It serves clients until then, and passes on leadership that you transfer to it, too.
+            Weights that were changed at run time count. If no voter has a lower weight, it keeps
+            leading and logs a warning. After a failed handover, it waits for `adjust_interval`.
+            New members and dumps read its data only if no other member answers, or if the
+            others' copies are less trustworthy.
         adjust_interval: A member that has not answered the leader for this many seconds loses its
             vote to another.
         bootstrap: True: start a new cluster at once, without waiting for the other members. False:

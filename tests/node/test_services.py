@@ -162,7 +162,9 @@ def test_systemd_cluster_starts_and_upgrades(machines):
     login = {"user": "books", "password": here.shell(0, add_user).strip()}
     with here.connect(**login) as connection:
         connection.execute("CREATE TABLE book (title)")
-    before, as_usual, after = scripts("upgrade.md", "test_systemd_cluster_starts_and_upgrades")
+    before, as_usual, after = scripts(
+        "../topics/upgrade.md", "test_systemd_cluster_starts_and_upgrades"
+    )
     (with_an_empty_directory,) = scripts(
         "../changelog.md", "test_systemd_cluster_starts_and_upgrades"
     )
