@@ -74,10 +74,7 @@ nav:
       - guide/alembic.md
       - guide/go-live.md
       - guide/services.md
-      - guide/two-servers.md
       - guide/operate.md
-      - guide/cluster-client.md
-      - guide/databases.md
       - guide/backup.md
       - guide/guarantees.md
   - Topics:
@@ -109,7 +106,6 @@ nav:
       - Fix a problem:
           - topics/failures.md
           - topics/go-back.md
-          - topics/verify.md
           - topics/recovery.md
           - topics/forks.md
   - Reference:
@@ -121,7 +117,6 @@ nav:
           - reference/errors.md
           - reference/types.md
           - reference/transactions.md
-          - reference/exactly-once.md
       - SQLAlchemy and Alembic:
           - reference/dialects.md
           - reference/migrations.md
@@ -133,7 +128,6 @@ nav:
           - reference/engine.md
       - Operations:
           - reference/command-line.md
-          - reference/cluster.md
           - reference/metrics.md
       - API:
           - reference/api/dqlite_dbapi.md

@@ -40,5 +40,5 @@ def test_each_recipe_transfers_the_money_once(single, database, monkeypatch, los
 
 
 def test_documented_token_table_matches_the_real_ddl():
-    (table,) = blocks(DOCS / "reference" / "exactly-once.md", "sql")
+    (table,) = blocks(DOCS / "contributors" / "architecture.md", "sql")
     assert table.code.strip() == DDL

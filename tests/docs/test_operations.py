@@ -272,7 +272,7 @@ def test_documented_recovery_restores_a_cluster_that_lost_its_quorum(
 
     assert "log term" in machines.run(0, shown("recovery", "--dry-run"))
     machines.run(0, shown("recovery", "recover /var/lib/books\nsystemctl"))
-    machines.run(1, shown("recovery", "lost.db") + shown("verify", "copy.db"))
+    machines.run(1, shown("recovery", "lost.db") + shown("failures", "copy.db"))
     for number in (1, 2):
         machines.run(number, empty)
     machines.wait_for_three_voters()
