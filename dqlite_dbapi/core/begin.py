@@ -44,94 +44,101 @@ _HAS_MODE = re.compile(r"\b(deferred|immediate|exclusive|concurrent)\b", re.IGNO
 _IDLE = TransactionState.IDLE
 
 
-def needs_begin(leader: OutcomeTracker, statement: Statement, *, implicit: bool, mode: str) -> bool:
+def needs_begin(
+    executor: OutcomeTracker, statement: Statement, *, implicit: bool, mode: str
+) -> bool:
     """Whether to begin a transaction for `statement`.
 
     Raises `InterfaceError` if the connection is back in its pool, and the statement is not a
     read, a COMMIT or a ROLLBACK.
     """
-    transaction = leader.transaction
-    if leader.is_returned and not transaction.is_internal and statement is not BEGIN_FOR_READ:
+    transaction = executor.transaction
+    if executor.is_returned and not transaction.is_internal and statement is not BEGIN_FOR_READ:
         if statement.is_read or statement.kind in (Kind.COMMIT, Kind.ROLLBACK):
             return False
-        raise leader.returned_error(f"cannot run {statement.verb}")
+        raise executor.returned_error(f"cannot run {statement.verb}")
 
-    kinds = leader.begin_policy.kinds
+    kinds = executor.begin_policy.kinds
     is_implied = statement.kind in kinds or transaction.is_resumed_by(statement)
     is_wanted = (implicit and is_implied) or mode != ""
     return is_wanted and transaction.state is _IDLE
 
 
-def begin_for(leader: OutcomeTracker, statement: Statement, mode: str, send: Send) -> Flow[object]:
+def begin_for(
+    executor: OutcomeTracker, statement: Statement, mode: str, send: Send
+) -> Flow[object]:
     """Begin a transaction for `statement`. For conditional DDL, return the schema version.
 
     `mode`: if set, it overrides the policy's. `send` sends a BEGIN that needs its own request.
     """
     yield Check()
-    is_lazy = (mode or leader.begin_policy.mode) in LAZY_MODES
-    is_checked = is_lazy and not leader.defers_keys and is_conditional(leader, statement)
+    is_lazy = (mode or executor.begin_policy.mode) in LAZY_MODES
+    is_checked = is_lazy and not executor.defers_keys and is_conditional(executor, statement)
     if is_checked:  # under the lock, a change of the version can only be this statement's
         begin = BEGIN_BY_MODE["immediate"]
-    elif leader.is_read_only:  # it cannot take the write lock, and its reads need none
+    elif executor.is_read_only:  # it cannot take the write lock, and its reads need none
         begin = BEGIN_BY_MODE["deferred"]
-    elif not mode and leader.begin_policy.mode == "concurrent":
+    elif not mode and executor.begin_policy.mode == "concurrent":
         begin = _PLAIN_BEGIN  # which `chosen_begin` makes concurrent, if the leader can
     else:
-        begin = BEGIN_BY_MODE[mode or leader.begin_policy.mode]
+        begin = BEGIN_BY_MODE[mode or executor.begin_policy.mode]
 
-    leader.enrol_if_due(time.monotonic())
-    if begin is BEGIN_BY_MODE["deferred"] and leader.session.has_begin_flag:
-        _begin_with_next_request(leader, begin)
-    elif leader.session.has_concurrent_flag and chosen_begin(leader, begin).text in FLAGS_BY_BEGIN:
-        _begin_with_next_request(leader, chosen_begin(leader, begin))
+    executor.enrol_if_due(time.monotonic())
+    if begin is BEGIN_BY_MODE["deferred"] and executor.session.has_begin_flag:
+        _begin_with_next_request(executor, begin)
+    elif (
+        executor.session.has_concurrent_flag
+        and chosen_begin(executor, begin).text in FLAGS_BY_BEGIN
+    ):
+        _begin_with_next_request(executor, chosen_begin(executor, begin))
     else:
-        leader.sent = begin
+        executor.sent = begin
         yield from send(begin, ())
-        leader.sent = None
+        executor.sent = None
 
-    leader.transaction.next_statement()
-    leader.transaction.is_implicit = leader.transaction.is_new = True
-    leader.transaction.is_early = not mode
-    return (yield from schema_version(leader.session)) if is_checked else None
+    executor.transaction.next_statement()
+    executor.transaction.is_implicit = executor.transaction.is_new = True
+    executor.transaction.is_early = not mode
+    return (yield from schema_version(executor.session)) if is_checked else None
 
 
-def _begin_with_next_request(leader: OutcomeTracker, begin: Statement) -> None:
+def _begin_with_next_request(executor: OutcomeTracker, begin: Statement) -> None:
     """Save the round trip of a BEGIN that takes neither a lock nor a snapshot."""
-    if leader.trace is not None:
-        leader.call_user_code(leader.trace, begin.text)
+    if executor.trace is not None:
+        executor.call_user_code(executor.trace, begin.text)
     # In this order: after a Ctrl-C between the two, no write is committed by itself.
-    leader.session.begins = FLAGS_BY_BEGIN[begin.text]
-    leader.transaction.succeeded(begin)
+    executor.session.begins = FLAGS_BY_BEGIN[begin.text]
+    executor.transaction.succeeded(begin)
 
 
-def chosen_begin(leader: OutcomeTracker, begin: Statement) -> Statement:
+def chosen_begin(executor: OutcomeTracker, begin: Statement) -> Statement:
     """Return what to send for a BEGIN. One without a mode follows the option `concurrent`.
 
     If the leader lacks concurrent transactions, an explicitly concurrent BEGIN takes the lock,
     since it may write what it has read. A replay needs the lock, which `query_only` forbids.
     """
     is_named = begin.text.startswith(BEGIN_CONCURRENT)
-    is_default = leader.begin_policy.mode == "concurrent"
+    is_default = executor.begin_policy.mode == "concurrent"
     if not (is_named or (is_default and _HAS_MODE.search(begin.text) is None)):
         return begin
 
-    if leader.is_read_only:
+    if executor.is_read_only:
         return BEGIN_BY_MODE["deferred"]
-    if leader.session.has_concurrent:
-        return _with_flags(leader, begin if is_named else BEGIN_BY_MODE["concurrent"])
-    _warn_not_concurrent(leader.session.address)
+    if executor.session.has_concurrent:
+        return _with_flags(executor, begin if is_named else BEGIN_BY_MODE["concurrent"])
+    _warn_not_concurrent(executor.session.address)
     return BEGIN_BY_MODE["immediate"] if is_named else begin
 
 
-def _with_flags(leader: OutcomeTracker, begin: Statement) -> Statement:
+def _with_flags(executor: OutcomeTracker, begin: Statement) -> Statement:
     """Add to a concurrent BEGIN whether it is retried, and unordered (protocol.md, 2.9)."""
-    if leader.begin_policy.is_retried:
+    if executor.begin_policy.is_retried:
         begin = _RETRIED_BEGIN.get(begin.text, begin)
-    if leader.options.ordered_keys:
+    if executor.options.ordered_keys:
         return begin
-    if leader.session.has_unordered:
+    if executor.session.has_unordered:
         return _UNORDERED_BEGIN.get(begin.text, begin)
-    _warn_keys_stay_ordered(leader.session.address)
+    _warn_keys_stay_ordered(executor.session.address)
     return begin
 
 
@@ -155,25 +162,25 @@ def _warn_keys_stay_ordered(address: str) -> None:
     )
 
 
-def end_if_unchanged(leader: OutcomeTracker, version: object) -> Flow[None]:
+def end_if_unchanged(executor: OutcomeTracker, version: object) -> Flow[None]:
     """Call `end_unwritten` if the schema is still at `version`.
 
     If `version` is None, call it if the transaction `is_empty`.
     """
     if version is None:
-        is_unchanged = leader.transaction.is_empty
+        is_unchanged = executor.transaction.is_empty
     else:
-        is_unchanged = version == (yield from schema_version(leader.session))
+        is_unchanged = version == (yield from schema_version(executor.session))
     if is_unchanged:
-        yield from end_unwritten(leader)
+        yield from end_unwritten(executor)
 
 
-def end_unwritten(leader: OutcomeTracker) -> Flow[None]:
+def end_unwritten(executor: OutcomeTracker) -> Flow[None]:
     """End a transaction in which nothing was written, unless the program has asked for it.
 
     It would keep the snapshot of its first read: see `core.conditional_ddl`.
     """
-    is_ours = leader.transaction.is_implicit and leader.begin_policy.mode in LAZY_MODES
-    if is_ours and leader.supervisor is None and not leader.defers_keys:
-        yield from leader.rollback()
-        leader.transaction.is_assumed = True
+    is_ours = executor.transaction.is_implicit and executor.begin_policy.mode in LAZY_MODES
+    if is_ours and executor.supervisor is None and not executor.defers_keys:
+        yield from executor.rollback()
+        executor.transaction.is_assumed = True

@@ -21,7 +21,7 @@ _EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)
 _SCHEMA_VERSION = encode_sql(int(Request.QUERY_SQL), encode_text("PRAGMA schema_version"), ())
 
 
-def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
+def is_conditional(executor: LeaderSession, statement: Statement) -> bool:
     """Whether `statement` may succeed without a change, and `schema_version` would show one.
 
     It does not show changes of temporary or attached tables. A read-only connection cannot take
@@ -31,8 +31,8 @@ def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
         statement.kind is Kind.SCHEMA
         and statement.verb.upper().startswith(("CREATE", "DROP"))
         and _EXISTS.search(statement.encoded) is not None
-        and not (leader.has_temp_schema or is_temporary(statement))
-        and not leader.is_read_only
+        and not (executor.has_temp_schema or is_temporary(statement))
+        and not executor.is_read_only
     )
 
 

@@ -22,14 +22,14 @@ _READ_SETTING = lookup("PRAGMA foreign_keys")
 _warned: set[Hashable] = set()
 
 
-def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[None]:
+def switch_in_transaction(executor: LeaderSession, statement: Statement) -> Flow[None]:
     """Apply a `PRAGMA foreign_keys` that SQLite has just ignored, as it does in a transaction.
 
     That PRAGMA has made a concurrent transaction keep the lock, so no replay gets the new value.
     Raises `NotSupportedError` if the value changes, and the member cannot apply that.
     """
     pragma = statement.pragma
-    session = leader.session
+    session = executor.session
     if pragma is None or pragma.name != "foreign_keys":
         return
 
@@ -44,56 +44,58 @@ def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[N
         )
 
     # One statement, so that Ctrl-C cannot split it.
-    leader.pragmas[pragma.name], leader.are_keys_on = statement.request, pragma.is_on
+    executor.pragmas[pragma.name], executor.are_keys_on = statement.request, pragma.is_on
 
 
-def are_left_off(leader: LeaderSession) -> bool:
+def are_left_off(executor: LeaderSession) -> bool:
     """Whether keys are off against both the option and the last PRAGMA, which SQLite ignored."""
-    return bool(leader.options.foreign_keys) and leader.wants_keys and not leader.are_keys_on
+    return bool(executor.options.foreign_keys) and executor.wants_keys and not executor.are_keys_on
 
 
-def warn_of_stored_keys(leader: LeaderSession, statement: Statement) -> Flow[None]:
+def warn_of_stored_keys(executor: LeaderSession, statement: Statement) -> Flow[None]:
     """Warn a program written for SQLite if the database has foreign keys.
 
     This checks once, before the first `statement` that is not a PRAGMA, since a PRAGMA may turn
     keys on or off. It also precedes `defer_foreign_keys`, whose effect a later read would end.
     """
     pragma = statement.pragma
-    if not leader.must_check_keys or (pragma and pragma.name != "defer_foreign_keys"):
+    if not executor.must_check_keys or (pragma and pragma.name != "defer_foreign_keys"):
         return
 
-    if _needs_warning(leader):
-        chunk = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
+    if _needs_warning(executor):
+        chunk = yield from executor.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
         if chunk.rows == [(1,)]:
-            _warn(leader)
-    leader.must_check_keys = False
+            _warn(executor)
+    executor.must_check_keys = False
 
 
-def warn_of_new_keys(leader: LeaderSession, texts: Iterable[str]) -> None:
+def warn_of_new_keys(executor: LeaderSession, texts: Iterable[str]) -> None:
     """Warn a program written for SQLite if one of these statements defines a foreign key."""
-    if _needs_warning(leader):
+    if _needs_warning(executor):
         likely = (text for text in texts if "REFERENCES" in text.upper())
         tokens = (token for text in likely for token in single_tokens(text))
         if any(token.text.upper() == "REFERENCES" for token in tokens):
-            _warn(leader)
+            _warn(executor)
 
 
-def _needs_warning(leader: LeaderSession) -> bool:
-    has_chosen = "foreign_keys" in leader.pragmas
-    return leader.options.has_sqlite_scheme and not has_chosen and _database(leader) not in _warned
+def _needs_warning(executor: LeaderSession) -> bool:
+    has_chosen = "foreign_keys" in executor.pragmas
+    return (
+        executor.options.has_sqlite_scheme and not has_chosen and _database(executor) not in _warned
+    )
 
 
-def _database(leader: LeaderSession) -> Hashable:
-    return leader.options.dir or leader.options.addresses, leader.options.database
+def _database(executor: LeaderSession) -> Hashable:
+    return executor.options.dir or executor.options.addresses, executor.options.database
 
 
-def _warn(leader: LeaderSession) -> None:
+def _warn(executor: LeaderSession) -> None:
     warn_once(
         "dqlite_dbapi.connection",
         "foreign keys are on, unlike in sqlite3, and the database %r has some: DELETE, REPLACE and"
         " DROP TABLE may delete child rows. Add foreign_keys=false to the URL to behave as sqlite3"
         " does, or foreign_keys=true to say that they stay on",
-        leader.options.database,
-        key=_database(leader),
+        executor.options.database,
+        key=_database(executor),
         seen=_warned,
     )

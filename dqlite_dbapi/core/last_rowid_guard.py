@@ -18,21 +18,21 @@ _LAST_ROWID = lookup("SELECT last_insert_rowid()")._replace(last_write_calls=fro
 
 
 def require_last_write(
-    leader: LeaderSession, statement: Statement, execute: Callable[..., Flow[Reply]]
+    executor: LeaderSession, statement: Statement, execute: Callable[..., Flow[Reply]]
 ) -> Flow[None]:
     """Raise `ConnectionLost` if `statement` asks for a write of an earlier session."""
     if "last_insert_rowid" in statement.last_write_calls:
         # Only the member knows whether an INSERT has set it: an upsert may not have.
         reply = yield from execute(_LAST_ROWID, (), implicit=False)
         if isinstance(reply, RowBuffer) and reply.take(1)[0][0]:
-            leader.has_lost_writes = False
+            executor.has_lost_writes = False
             return
-    elif leader.written_in is leader.session:
+    elif executor.written_in is executor.session:
         return
 
     raise ConnectionLost(
         "the connection was lost since the last write, so its rowid and its number of"
         " changes are not known any more",
-        address=leader.session.address,
+        address=executor.session.address,
         hint="use the cursor's lastrowid and rowcount, or a RETURNING clause",
     )

@@ -18,14 +18,14 @@ from dqlite_dbapi.sql.statement import lookup
 Execute = Callable[..., Flow[Reply]]
 
 
-def ends_locally(leader: OutcomeTracker, statement: Statement, execute: Execute) -> Flow[bool]:
+def ends_locally(executor: OutcomeTracker, statement: Statement, execute: Execute) -> Flow[bool]:
     """Handle `statement` locally if it ends a transaction that the server does not have.
 
     Raises an error if the transaction is lost, or belongs to a block that has to end it.
     """
-    transaction = leader.transaction
+    transaction = executor.transaction
     loss = transaction.loss
-    if loss and (yield from _resolve_loss(leader, loss, statement, execute)):
+    if loss and (yield from _resolve_loss(executor, loss, statement, execute)):
         return True
 
     if statement.kind in (Kind.COMMIT, Kind.ROLLBACK):
@@ -39,19 +39,19 @@ def ends_locally(leader: OutcomeTracker, statement: Statement, execute: Execute)
         return True
 
     # The server has rolled back a lost transaction. The program must notice that first.
-    yield from leader.check_lost_transaction()
-    leader.require_transaction_usable()
+    yield from executor.check_lost_transaction()
+    executor.require_transaction_usable()
     return False
 
 
 def _resolve_loss(
-    leader: OutcomeTracker, loss: Loss, statement: Statement, execute: Execute
+    executor: OutcomeTracker, loss: Loss, statement: Statement, execute: Execute
 ) -> Flow[bool]:
     """Act on a `statement` that relies on a lost transaction, or gives it up.
 
     Returns True if the statement is done.
     """
-    transaction = leader.transaction
+    transaction = executor.transaction
     kind = statement.kind
     savepoints = loss.savepoints_up_to(statement)
     is_outermost = len(savepoints) == 1 and loss.begin is None
@@ -63,26 +63,26 @@ def _resolve_loss(
             return False
         if not goes_back:
             return False
-        yield from leader.send_rollback()  # of what it has written since
+        yield from executor.send_rollback()  # of what it has written since
         transaction.refuse_work(loss)
 
-    if transaction.blocks or transaction.is_committing or leader.supervisor is not None:
+    if transaction.blocks or transaction.is_committing or executor.supervisor is not None:
         return False
     if kind is Kind.BEGIN:
         transaction.start_over()
 
     undoes_all = kind is Kind.ROLLBACK_TO and 0 < len(savepoints) <= loss.empty_savepoints
     if undoes_all and (is_outermost or loss.cause is not None):
-        yield from _reopen(leader, loss, savepoints, execute)
+        yield from _reopen(executor, loss, savepoints, execute)
         return True
     return False
 
 
 def _reopen(
-    leader: OutcomeTracker, loss: Loss, savepoints: Sequence[str], execute: Execute
+    executor: OutcomeTracker, loss: Loss, savepoints: Sequence[str], execute: Execute
 ) -> Flow[None]:
     """Begin a lost transaction again, with `savepoints`, before which it wrote nothing."""
-    transaction = leader.transaction
+    transaction = executor.transaction
     transaction.ended()
     try:
         if loss.begin is not None:
@@ -91,6 +91,6 @@ def _reopen(
         for name in savepoints:
             yield from execute(lookup(f"SAVEPOINT {quoted(name)}"), (), implicit=False)
     except BaseException:
-        leader.session.drop()
+        executor.session.drop()
         transaction.refuse_work(loss)
         raise

@@ -177,7 +177,7 @@ class Transaction:
         LOST  IDLE  the program rolls back                                 `ended`
                     it begins again after the loss was reported            `start_over`
                     an interrupted call has lost no earlier work           `call_interrupted`
-        LOST  OPEN  it had done nothing, and the next leader begins it     `core.recovery`
+        LOST  OPEN  it had done nothing, and the next leader begins it     `core.statement_errors`
                     ROLLBACK TO undoes all that it had written             `core.lost_transaction`
 
     Fields that must agree are assigned in one statement, so that Ctrl-C cannot split them.
