@@ -17,8 +17,10 @@ from tests.support.reader import blocks
 
 pytestmark = pytest.mark.release
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "coming-from-postgresql.md"
-(SCRIPT,) = (block for block in blocks(PAGE, "python") if "`move.py`" in block.lead)
+ROOT = Path(__file__).resolve().parents[2]
+SCRIPT = ROOT / "examples" / "recipes" / "move_from_postgresql.py"
+PAGE = ROOT / "docs" / "topics" / "coming-from-postgresql.md"
+(SHOWN,) = (block for block in blocks(PAGE, "sh") if SCRIPT.name in block.code)
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +53,8 @@ def new(single, database):
 def move(old, single, database, monkeypatch):
     """Commit in PostgreSQL, and run the script with our URLs and models."""
     source = old.engine.url.render_as_string(hide_password=False)
-    code = SCRIPT.code.replace("postgresql+psycopg://localhost/office", source)
+    code = SCRIPT.read_text(encoding="utf-8")
+    code = code.replace("postgresql+psycopg://localhost/office", source)
     code = code.replace("127.0.0.1:9001/office", f"{single.addresses[0]}/{database}")
 
     def run(metadata=Base.metadata):
@@ -71,7 +74,7 @@ def move(old, single, database, monkeypatch):
 def test_each_type_arrives_unchanged(old, new, move, capsys):
     old.exec_driver_sql("CREATE TABLE alembic_version (version_num text)")
     move()
-    assert capsys.readouterr().out == SCRIPT.output
+    assert capsys.readouterr().out == SHOWN.output
 
     nulls = [column.is_(None) for column in things.c]
     query = sa.select(things, *nulls).order_by(things.c.id)
