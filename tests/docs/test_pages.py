@@ -86,6 +86,18 @@ def test_examples_of_each_page_run_and_print_the_shown_output(
         reader.follow(shown)
 
 
+def test_the_cluster_for_the_examples_starts(tmp_path: Path) -> None:
+    """The other examples get `members` in its place."""
+    (start,) = (
+        block.code
+        for block in blocks(ROOT / "docs" / "guide" / "install.md", "sh")
+        if "dqlite_node run" in block.code
+    )
+    with Reader([], tmp_path) as reader:
+        reader.run(start)
+        assert "3 of 3 voters" in reader.run("dqlite-py cluster status $CLUSTER")
+
+
 @pytest.mark.parametrize("page", PAGES, ids=_name)
 def test_the_tests_that_a_page_names_exist(page: Path) -> None:
     for block in blocks(page):
