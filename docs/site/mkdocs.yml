@@ -120,11 +120,11 @@ nav:
       - SQLAlchemy and Alembic:
           - reference/dialects.md
           - reference/migrations.md
+          - reference/sqlite-revisions.md
       - Members:
           - reference/node.md
           - reference/directory.md
           - reference/roles.md
-          - reference/hazards.md
           - reference/engine.md
       - Operations:
           - reference/command-line.md

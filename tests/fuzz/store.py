@@ -159,7 +159,7 @@ class Game:
         (amount,) = chance.choices(list(AMOUNTS), list(AMOUNTS.values()))
         size = chance.choice([each for each in (30, 900, 3000, 9000) if amount < each * 4000])
         fails = chance.random() < 0.2
-        keeps = "FAIL" if writer.plain.in_transaction else "ABORT"  # see hazards.md
+        keeps = "FAIL" if writer.plain.in_transaction else "ABORT"  # see limits.md
         conflict = chance.choice(("ABORT", "ABORT", keeps, "ROLLBACK"))
         return (
             f"INSERT OR {conflict} INTO t (k, b) WITH RECURSIVE n (i) AS"

@@ -7,10 +7,10 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-PAGE = ROOT / "docs" / "reference" / "hazards.md"
+PAGE = ROOT / "native" / "member" / "statements" / "README.md"
 
 
-def test_each_row_of_the_hazards_table_names_existing_tests():
+def test_each_harmful_statement_in_the_readme_names_existing_tests():
     cells = re.findall(r"^\| .* \| ([^|]+) \|$", PAGE.read_text(encoding="utf-8"), re.M)
     named = [re.findall(r"`(test_\w+)`", cell) for cell in cells if cell != "test"]
     tests = {

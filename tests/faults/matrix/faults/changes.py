@@ -59,7 +59,8 @@ class EngineUpgrade(Fault):
 
     name = "engine upgrade"
     security = OPEN  # libdqlite by itself has neither logins nor TLS
-    #: For a DELETE of `serial`, whose trigger uses a full-text table: docs/reference/hazards.md.
+    #: For a DELETE of `serial`, whose trigger uses a full-text table: see
+    #: native/member/statements/README.md.
     hazards = ("no such table: parent",)
     hold = (0.0, 0.5)
 
