@@ -10,6 +10,7 @@ from typing import Any
 import dqlite_dbapi
 from dqlite_dbapi import Connection, IntegrityError, Options
 from dqlite_dbapi.backup.schema_stubs import Definition
+from dqlite_dbapi.sql.identifiers import fold
 from dqlite_dbapi.util.escaping import shortened
 from dqlite_node.undo import doubts, keys, records, references, rows, triggers
 from dqlite_node.undo.changes import Progress
@@ -86,6 +87,8 @@ def prepare(live: Connection[Any], plan: Plan, *, new_keys: bool) -> dict[str, O
         table = outcome.table
         outcome.doubts += doubts.doubled_rows(live, plan, table)
         outcome.doubts += doubts.work_on_reused_keys(live, plan, table, foreign_keys)
+        if outcome.left and fold(table.name) not in plan.refilled:
+            outcome.doubts += doubts.children_of_left_rows(live, plan, table, foreign_keys)
         if outcome.new_keys:
             outcome.doubts += doubts.children_of_earlier_undos(live, plan, table, foreign_keys)
     return outcomes

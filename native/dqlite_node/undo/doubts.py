@@ -148,6 +148,35 @@ def work_on_reused_keys(
         )
 
 
+def children_of_left_rows(
+    live: Connection[Any], plan: Plan, table: Table, keys: Sequence[ForeignKey]
+) -> Iterator[Doubt]:
+    """Warn if left rows get old children back: each may be a new row that has taken the key."""
+    if not table.has_primary_key or len(table.key) > 1:
+        return
+    (column,) = table.key
+    left = f"SELECT {column.new} FROM {table.staging} WHERE kind = 'updated' AND is_left"
+    for key in keys:
+        child = plan.tables.get(key.child)
+        if not child or (key.parent, key.targets) != (fold(table.name), (fold(column.name),)):
+            continue
+        for reference in (each for each in child.columns if fold(each.name) in key.columns):
+            parents = live.execute(
+                f"SELECT DISTINCT CAST(quote({reference.old}) AS BLOB) FROM {child.staging} s"
+                f" WHERE NOT is_left AND NOT {reference.is_unchanged} AND {reference.old} IN ({left})"
+            ).fetchall()
+            if parents:
+                yield Doubt(
+                    f"left rows of {table.name!r} get old rows of {child.name!r} back. If one of"
+                    " these is a new row with the key of a deleted one, delete or move those"
+                    " children:",
+                    tuple(
+                        f"{table.name}: {column.name}={value.decode(errors='backslashreplace')}"
+                        for (value,) in parents
+                    ),
+                )
+
+
 def children_of_earlier_undos(
     live: Connection[Any], plan: Plan, table: Table, keys: Sequence[ForeignKey]
 ) -> Iterator[Doubt]:

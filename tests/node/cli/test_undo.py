@@ -249,3 +249,14 @@ def test_it_needs_an_operator(monkeypatch):
         for role, status, expected in (("client", 1, DAMAGED), ("operator", 0, INTACT)):
             shop.url = url.replace("//", f"//{role}:{client.add_user(role, role=role)}@")
             assert (shop.undo("--yes").exit_code, shop.state()) == (status, expected)
+
+
+def test_undo_warns_if_a_left_parent_gets_old_children_back(member, database):
+    schema = f"""{SCHEMA} CREATE TABLE part (item REFERENCES item ON DELETE CASCADE);
+        INSERT INTO part VALUES (199), (200)"""
+    shop = Shop(member, database, schema, "REPLACE INTO item VALUES (199, 'a'), (200, 'b')")
+    shop.sql("DELETE FROM item WHERE id = 200")
+    shop.sql("INSERT INTO item (name) VALUES ('new')")
+    warnings = shop.undo("--yes").stderr
+    assert "left rows of 'item' get old rows of 'part' back" in warnings
+    assert warnings.endswith("children:\n  item: id=200\n")

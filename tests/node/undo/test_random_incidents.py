@@ -300,3 +300,5 @@ def test_undo_is_exact_or_says_what_differs_or_changes_nothing(first):
         for seed in range(first, first + SEEDS_PER_TEST):
             result = run_incident(cluster.addresses[0], seed)
             assert result.outcome != "silently wrong", "\n".join([f"seed {seed}", *result.steps])
+            if result.is_ordinary and result.outcome == "exact" and result.warnings:
+                assert any("check the left rows" in line for line in result.warnings), seed
