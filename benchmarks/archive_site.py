@@ -22,10 +22,10 @@ from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Open
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.contents import read_identity
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file
 from tests.releases.builds import Release
 from tests.support.launchers import of_release, running_first, with_constants
 from tests.support.waiting import wait_until

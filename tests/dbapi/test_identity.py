@@ -18,7 +18,7 @@ from dqlite_dbapi.protocol.leader import search
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node import LocalCluster
-from dqlite_node.archive.restore import open_histories
+from dqlite_node.restore.restore import open_histories
 from tests.support.hosts import Hosts
 from tests.support.logins import NEW
 from tests.support.ports import reserve_port

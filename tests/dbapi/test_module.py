@@ -9,8 +9,8 @@ import sys
 import pytest
 
 import dqlite_dbapi
-import dqlite_node.archive.restore
-import dqlite_node.data.offline.recovery  # noqa: F401 - so that `_kinds` finds the errors of these two
+import dqlite_node.data.offline.recovery
+import dqlite_node.restore.restore  # noqa: F401 - so that `_kinds` finds the errors of these two
 
 pytestmark = pytest.mark.versions
 

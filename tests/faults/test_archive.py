@@ -22,8 +22,8 @@ import pytest
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.retry import run_transaction
 from dqlite_node import LocalCluster
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file
 from tests.support.disks import Disks
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))

@@ -23,8 +23,8 @@ from dqlite_dbapi import (
 )
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.commit_states import last_entry
-from dqlite_node.archive.restore import member_histories, restore_file, survey
+from dqlite_node.restore.commit_states import last_entry
+from dqlite_node.restore.restore import member_histories, restore_file, survey
 from tests.faults.lost_entries import PATIENCE, depose
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens

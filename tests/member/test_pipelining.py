@@ -14,7 +14,7 @@ from dqlite_dbapi import connect
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from dqlite_node.archive.restore import member_histories
+from dqlite_node.restore.restore import member_histories
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.raw import RawClient

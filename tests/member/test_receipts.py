@@ -13,9 +13,9 @@ from dqlite_dbapi import Client
 from dqlite_dbapi.errors import NOT_LEADER
 from dqlite_dbapi.wire.log import read_transaction
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.data.log.segments import closed_segments, read_segment
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.restore.restore import restore_member
 from tests.faults.lost_entries import PATIENCE, depose
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT

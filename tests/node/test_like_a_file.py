@@ -15,10 +15,10 @@ import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_node import App
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.embedded_member import SharedMember
+from dqlite_node.restore.restore import restore_member
 from tests.support.directories import (
     ENDINGS,
     content_of,

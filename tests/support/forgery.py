@@ -9,10 +9,10 @@ from contextlib import closing
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import read_cluster
+from dqlite_node.restore.restore import restore_file
 from tests.support.leaders import wait_until_level
 from tests.support.waiting import wait_until
 

@@ -1,1 +1,1 @@
-"""Continuous archiving to a folder or a bucket, and point-in-time restores."""
+"""Continuous archiving to a folder or a bucket."""

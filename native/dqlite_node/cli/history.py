@@ -25,8 +25,8 @@ from dqlite_node.cli.table_as_sql import table_text
 from dqlite_node.cli.time_format import NEWEST, format_time, parse_time
 
 if TYPE_CHECKING:
-    from dqlite_node.archive.database_builder import Period
-    from dqlite_node.archive.restore import Restored
+    from dqlite_node.restore.database_builder import Period
+    from dqlite_node.restore.restore import Restored
 
 _VM_STEPS = 1 << 20  #: SQLite instructions between checks for Ctrl-C
 
@@ -98,8 +98,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     as migrations do. Each is listed with the last time before it, which you can pass to
     `restore --at`. Jumps of the leader's clock are listed too.
     """
-    from dqlite_node.archive.restore import check_all, periods
     from dqlite_node.archive.restore_points import show_stamp
+    from dqlite_node.restore.restore import check_all, periods
 
     location = url if isinstance(url, str) else "the cluster"
     if check:
@@ -184,7 +184,7 @@ def restore_at(
 ) -> None:
     """Run `restore --at`; `until` is the target time."""
     from dqlite_node.addresses import check_advertised
-    from dqlite_node.archive.restore import restore_file, restore_member
+    from dqlite_node.restore.restore import restore_file, restore_member
 
     table, sql, style = output
     name = database or (source.database if isinstance(source, Options) else None)

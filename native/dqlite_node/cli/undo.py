@@ -20,7 +20,7 @@ from dqlite_node.cli.history import read_time
 from dqlite_node.cli.time_format import is_relative
 
 if TYPE_CHECKING:
-    from dqlite_node.archive.commit_states import CommitStates
+    from dqlite_node.restore.commit_states import CommitStates
     from dqlite_node.undo.apply import Outcome
     from dqlite_node.undo.changes import Changes
     from dqlite_node.undo.doubts import Doubt
@@ -64,7 +64,7 @@ def undo(url: Options, at: str, names: Sequence[str], new_keys: bool, yes: bool)
     not fire, except those that keep a full-text index. On a secured cluster, you need an operator's
     login or the secret.
     """
-    from dqlite_node.archive.commit_states import first_commit_after
+    from dqlite_node.restore.commit_states import first_commit_after
     from dqlite_node.undo.changes import compare
 
     time = read_time(at)
@@ -181,7 +181,7 @@ def _confirm() -> None:
 
 
 def _apply(url: Options, plan: Plan, new_keys: bool, shown: Sequence[Doubt]) -> None:
-    from dqlite_node.archive.commit_states import last_entry, time_before_commit
+    from dqlite_node.restore.commit_states import last_entry, time_before_commit
     from dqlite_node.undo import apply
 
     # Connecting only now, the command holds nothing that a failover could end during the question.

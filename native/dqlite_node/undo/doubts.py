@@ -163,7 +163,8 @@ def children_of_left_rows(
         for reference in (each for each in child.columns if fold(each.name) in key.columns):
             parents = live.execute(
                 f"SELECT DISTINCT CAST(quote({reference.old}) AS BLOB) FROM {child.staging} s"
-                f" WHERE NOT is_left AND NOT {reference.is_unchanged} AND {reference.old} IN ({left})"
+                f" WHERE NOT is_left AND NOT {reference.is_unchanged}"
+                f" AND {reference.old} IN ({left})"
             ).fetchall()
             if parents:
                 yield Doubt(

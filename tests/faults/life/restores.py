@@ -20,8 +20,8 @@ from click.testing import CliRunner
 from dqlite_dbapi import Error, Options
 from dqlite_dbapi.cli.exit_status import explain
 from dqlite_dbapi.cli.main import cli
-from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.cli.history import read_source
+from dqlite_node.restore.restore import restore_file, restore_member, survey
 from tests.faults.life.model import Content, Moment, read_file
 from tests.faults.matrix.rig import PATIENCE, Rig
 

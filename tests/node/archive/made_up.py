@@ -9,12 +9,12 @@ from contextlib import closing
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE
 from dqlite_node.archive.base_backups import BaseBackups
-from dqlite_node.archive.database_builder import Builder
-from dqlite_node.archive.history_reader import MemberHistory
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.history.store import History
 from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.restore.database_builder import Builder
+from dqlite_node.restore.history_reader import MemberHistory
 from tests.support.logs import command, write_segment
 
 FIRST_STAMP = 1_700_000_000_000_000

@@ -11,12 +11,12 @@ from dqlite_node.archive import base_backups
 from dqlite_node.archive.base_backups import Abandoned, BaseBackups, remove_older
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Previous, Start, Term
-from dqlite_node.archive.reader import Archive
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Jump
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
 from tests.node.archive.made_up import follow, restored
 
 pytestmark = pytest.mark.slow

@@ -22,10 +22,10 @@ from dqlite_node.archive.base_backups import BaseBackups
 from dqlite_node.archive.bucket import Bucket, StoreTimeout
 from dqlite_node.archive.objects import Position, Start
 from dqlite_node.archive.owner import assign
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.test_archive import (
     WARNS_SOON,

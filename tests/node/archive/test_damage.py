@@ -14,17 +14,17 @@ from click.testing import CliRunner
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.wire.log import PAGE, Elapsed, Transaction
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import JUMPS, Generation
 from dqlite_node.archive.objects import Checksums, Start
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.replay import Mismatch
 from dqlite_node.archive.restore_points import Stamp
-from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.cli.history import read_time
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.restore.database_builder import Builder
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.replay import Mismatch
+from dqlite_node.restore.streaming_checksum import ChecksumSink
 from tests.node.archive.made_up import Pages, check, restored, store_base
 
 pytestmark = pytest.mark.slow

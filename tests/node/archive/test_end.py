@@ -10,11 +10,11 @@ import pytest
 from dqlite_dbapi import ConnectionLost, Error, NodeInfo, Role, connect
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.peer_queries import Peers
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError, LogCut
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file
 from tests.node.archive.made_up import follow, restored
 from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number, numbers
 from tests.node.archive.test_damage import write

@@ -10,11 +10,11 @@ from dqlite_node.archive.base_backups import BaseBackups, remove_older
 from dqlite_node.archive.branches import add_branch, branches, close_branches
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Cluster, Previous, Start, Term, segment_name
-from dqlite_node.archive.reader import Archive
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
 from tests.node.archive.made_up import check, follow, store_base
-from tests.node.archive.test_chosen_side import commits, store
 from tests.node.archive.test_damage import write
+from tests.node.restore.test_chosen_side import commits, store
 
 pytestmark = pytest.mark.slow
 

@@ -18,12 +18,12 @@ from dqlite_node.archive.base_backups import KEPT_TERMS, remove_older
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Cluster, Previous, Start, Term
 from dqlite_node.archive.peer_queries import Peers
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.made_up import check, follow, restored, store_base
 from tests.node.archive.test_archive import (
     KEPT,

@@ -13,18 +13,18 @@ from dqlite_dbapi.wire.log import PAGE, Elapsed, Transaction
 from dqlite_node.archive import merger as merger_module
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import JUMPS, WRITER, Generation
 from dqlite_node.archive.merger import GenerationMerger, Merger, remove_if_merged
 from dqlite_node.archive.objects import Checksums, Position, Start, index_of, last_of, segment_name
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.replay import Mismatch
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Tick, jumps_in
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.restore.database_builder import Builder
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.replay import Mismatch
 from tests.node.archive.made_up import FIRST_STAMP, Pages, check, follow, restored, store_base
 from tests.node.archive.test_damage import refusals, write
 from tests.support.allocations import allocates_less_than

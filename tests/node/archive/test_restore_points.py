@@ -19,13 +19,13 @@ from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.base_backups import BaseBackups
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Start
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
 pytestmark = pytest.mark.slow

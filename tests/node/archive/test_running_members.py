@@ -14,12 +14,12 @@ from dqlite_dbapi.backup import base_files
 from dqlite_dbapi.backup import dump as dump_module
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
-from dqlite_node.archive.history_reader import MemberHistory
-from dqlite_node.archive.restore import open_histories, periods, restore_file
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.reader import RemoteFiles
 from dqlite_node.data.log.segments import open_segments
 from dqlite_node.errors import FileDamaged
+from dqlite_node.restore.history_reader import MemberHistory
+from dqlite_node.restore.restore import open_histories, periods, restore_file
 from tests.support.leaders import wait_until_level
 from tests.support.waiting import wait_until
 

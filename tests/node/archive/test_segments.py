@@ -12,13 +12,8 @@ from click.testing import CliRunner
 from dqlite_dbapi.wire.log import PAGE, Kind
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Builder, Survey
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.history_reader import TOO_OLD
 from dqlite_node.archive.objects import Start
-from dqlite_node.archive.output_files import RestoreFiles
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import survey, try_each
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data.base.database_file import DatabaseFile
@@ -27,6 +22,11 @@ from dqlite_node.data.directory.contents import START_SPACE, DiskSpace
 from dqlite_node.data.history import retention, undo_pages
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.database_builder import Builder, Survey
+from dqlite_node.restore.history_reader import TOO_OLD
+from dqlite_node.restore.output_files import RestoreFiles
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import survey, try_each
 from tests.node.archive.made_up import (
     FIRST_STAMP,
     Log,
@@ -304,8 +304,8 @@ def test_restore_tolerates_a_file_that_is_replaced_while_it_is_read(log, monkeyp
 def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (
-        "archive.database_builder.MAX_BUFFERED",
-        "archive.database_builder.BATCH_PAGES",
+        "restore.database_builder.MAX_BUFFERED",
+        "restore.database_builder.BATCH_PAGES",
         "data.history.log_scan.BATCH_BYTES",
         "archive.objects.PREFETCH_BYTES",
         "archive.writer.MAX_BYTES",

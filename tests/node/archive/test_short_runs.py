@@ -17,8 +17,6 @@ from dqlite_node.archive.bucket import MIN_RATE
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.longest_stop import SHORT, longest_stop
 from dqlite_node.archive.objects import BaseBackup, Checksums, Objects, Start
-from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.store_watch import StoreWatch
@@ -29,6 +27,8 @@ from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.restore import restore_member
 from tests.node.archive.made_up import restored
 from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number
 from tests.node.archive.test_damage import write

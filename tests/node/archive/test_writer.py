@@ -14,7 +14,6 @@ from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Start
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.peer_queries import Peers
-from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
@@ -22,6 +21,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
 from tests.node.archive.made_up import restored
 from tests.node.archive.test_archive import begin, insert
 from tests.node.archive.test_damage import write

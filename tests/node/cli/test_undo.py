@@ -16,8 +16,8 @@ from click.testing import CliRunner
 import dqlite_dbapi
 from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster
-from dqlite_node.archive import commit_states
 from dqlite_node.cli import undo as command
+from dqlite_node.restore import commit_states
 from dqlite_node.undo import apply
 from tests.support.logins import OLD
 
@@ -35,7 +35,7 @@ DAMAGED = (0, 200, 1)
 KILLED_BEFORE_COMMIT = """
 import os
 from dqlite_dbapi.cli.main import cli
-from dqlite_node.archive import commit_states
+from dqlite_node.restore import commit_states
 commit_states.last_entry = lambda _: os.kill(os.getpid(), 9)
 cli()
 """

@@ -14,8 +14,8 @@ from click.testing import CliRunner
 import dqlite_dbapi
 from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster
-from dqlite_node.archive import commit_states
 from dqlite_node.cli import undo
+from dqlite_node.restore import commit_states
 
 PRODUCTS = """
 CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT UNIQUE, price DEFAULT 5, sold DEFAULT 0);

@@ -15,11 +15,11 @@ import pytest
 from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.wire.log import Segment
-from dqlite_node.archive.restore import restore_member, survey
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.file_names import MANIFEST, STATE
 from dqlite_node.data.log.stale_segments import stale_closed_segments
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.restore.restore import restore_member, survey
 from tests.support.directories import ENDINGS, member_pid, script_in, sql_in
 from tests.support.reader import blocks
 from tests.support.waiting import wait_until

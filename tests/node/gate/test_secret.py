@@ -23,10 +23,10 @@ from dqlite_dbapi import (
 )
 from dqlite_dbapi.tls import TLS
 from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
-from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory.file_names import USERS_FILE
+from dqlite_node.restore.restore import restore_file, restore_member
 from tests.support.leaders import STEADY
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network

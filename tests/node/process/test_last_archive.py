@@ -14,10 +14,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.foreign_files import own_files
 from dqlite_node.process import last_archive
+from dqlite_node.restore.restore import restore_file
 from tests.support.directories import content_of, script_in, url_in
 
 WARNING = "at its last run, but is now open without it"

@@ -8,7 +8,7 @@
 - `FIRST-LAST.landmarks`: the large changes in a segment.
 - `all.clock`: the clock jumps. `all.limit`: why the history reaches no further back.
 
-A restore (`archive/history_reader.py`) undoes checkpoints, then replays the log to the target time.
+A restore (`restore/history_reader.py`) undoes checkpoints, then replays the log to the target time.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Generic, TypeVar
 
 from dqlite_dbapi import Error
-from dqlite_node.archive.restore import restore_file, survey
+from dqlite_node.restore.restore import restore_file, survey
 from tests.faults.matrix.workloads.clients import Target
 
 T = TypeVar("T")

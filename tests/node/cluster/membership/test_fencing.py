@@ -14,11 +14,11 @@ import pytest
 from dqlite_dbapi import Client, ClusterConflict, NoLeader, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import NodeStartError
-from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli import doctor
 from dqlite_node.data.directory.file_names import ORIGIN_FILE, REPLACED_FILE
 from dqlite_node.data.lineage import read_origin
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.restore.restore import restore_file, restore_member
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.leaders import wait_until_level

@@ -15,11 +15,11 @@ from dqlite_dbapi import Role, connect
 from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.options import parse
 from dqlite_node import App
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.commands import recover
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.checkpoint.page_check import StoredDatabase
 from dqlite_node.data.lineage import read_origin
+from dqlite_node.restore.restore import restore_member
 from tests.node.data.checkpoint.test_page_check import flip
 from tests.support.directories import sql_in, url_in
 from tests.support.forgery import PAYMENT, RIGHT, dumped_payment

@@ -16,7 +16,6 @@ from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, parse
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE, Kind, Transaction
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.history import store as history_module
@@ -24,6 +23,7 @@ from dqlite_node.data.history.store import History
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
+from dqlite_node.restore.restore import restore_file, restore_member, survey
 from tests.node.archive.test_archive import PATIENT_STOP
 from tests.support.killed import killed_at
 from tests.support.plain import plain_with_short_log

@@ -8,10 +8,10 @@ import pytest
 
 from dqlite_dbapi import connect
 from dqlite_node import App
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.restore_flag import restoring
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.restore import restore_member
 from tests.support.directories import content_of, put_files, sql_in, url_in
 
 CREATE, INSERT, SELECT = "CREATE TABLE t AS SELECT 1", "INSERT INTO t VALUES (2)", "SELECT * FROM t"

@@ -11,12 +11,12 @@ import pytest
 
 from dqlite_dbapi import Client, Error, connect, parse_options
 from dqlite_node import App, Node, NodeStartError
-from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.contents import link_to_quarantine
 from dqlite_node.data.directory.file_names import SECURED_FILE, STATE, USERS_FILE
 from dqlite_node.data.directory.secured_flag import is_secured
 from dqlite_node.data.offline.recovery import Recovery
+from dqlite_node.restore.restore import restore_member
 from tests.support.logins import OLD
 
 pytestmark = pytest.mark.slow

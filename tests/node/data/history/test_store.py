@@ -16,7 +16,6 @@ from dqlite_dbapi import connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import restore
 from dqlite_node import Node
-from dqlite_node.archive.restore import restore_file, survey
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.history import store as history_module
@@ -26,6 +25,7 @@ from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
+from dqlite_node.restore.restore import restore_file, survey
 from dqlite_node.settings import Settings
 from tests.node.data.checkpoint.test_apply import change
 from tests.support.killed import killed_at

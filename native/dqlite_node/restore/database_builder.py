@@ -13,11 +13,11 @@ from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.wire.log import PAGE, ChunkTracker, MissingChunks, Transaction
 from dqlite_node.archive.restore_points import Stamp, ambiguous, timestamp_of
-from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.history.clock_jumps import SKEW, Ambiguous, Timeline
 from dqlite_node.data.log.packed_segment import Landmark
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.streaming_checksum import ChecksumSink
 
 MAX_BUFFERED = 1 << 23  #: bytes of pages in memory, before they are written
 BATCH_PAGES = 256  #: pages in one read or write

@@ -17,8 +17,6 @@ from typing import NamedTuple
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.damaged_pages import CheckedBuilder
-from dqlite_node.archive.database_builder import Builder, Period, Reached
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
@@ -33,6 +31,8 @@ from dqlite_node.data.lineage import Source, last_tick
 from dqlite_node.data.log.packed_segment import Landmark, PackedSegment
 from dqlite_node.data.log.reader import Files, LocalFiles, LogReader, all_segments, read_packed
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
+from dqlite_node.restore.damaged_pages import CheckedBuilder
+from dqlite_node.restore.database_builder import Builder, Period, Reached
 
 TOO_OLD = "the history of this member does not reach back so far"
 HISTORY_HINT = "`dqlite-py history` shows how far back it reaches"

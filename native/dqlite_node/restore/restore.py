@@ -24,10 +24,6 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import PRIVATE, check_advertised
-from dqlite_node.archive.database_builder import BATCH_PAGES, Builder, Period, Survey
-from dqlite_node.archive.history_reader import HISTORY_HINT, TOO_OLD, MemberHistory
-from dqlite_node.archive.output_files import RestoreFiles
-from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore_points import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.peer_client import PeerClient
@@ -44,6 +40,10 @@ from dqlite_node.data.offline.recovery import make_sole_member
 from dqlite_node.data.overwrite_detection import check_not_mixed, note_change, rescue_warning
 from dqlite_node.data.verification_result import read_copy_status
 from dqlite_node.errors import ArchiveError, NodeError
+from dqlite_node.restore.database_builder import BATCH_PAGES, Builder, Period, Survey
+from dqlite_node.restore.history_reader import HISTORY_HINT, TOO_OLD, MemberHistory
+from dqlite_node.restore.output_files import RestoreFiles
+from dqlite_node.restore.reader import Archive
 
 T = TypeVar("T")
 H = TypeVar("H", bound="History")

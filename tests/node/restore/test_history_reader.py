@@ -9,7 +9,6 @@ import re
 import pytest
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Entry, encode_segment
-from dqlite_node.archive.database_builder import Builder, Survey
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.history import log_scan, undo_pages
@@ -17,6 +16,7 @@ from dqlite_node.data.history import store as history_module
 from dqlite_node.data.log.repair import repair_log
 from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.errors import ArchiveError, FileDamaged, NodeStartError
+from dqlite_node.restore.database_builder import Builder, Survey
 from tests.node.archive.made_up import Log, Pages, base_of, follow, member, restored
 from tests.support.logs import page
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
 from dqlite_dbapi.wire.log import ChunkTracker, Transaction
-from dqlite_node.archive.database_builder import Builder
 from dqlite_node.data.base.reader import read_pages
 from dqlite_node.data.log.reader import Files
+from dqlite_node.restore.database_builder import Builder
 
 MAX_DAMAGED = 1 << 20  #: pages of one database that are remembered; more are an error at once
 _WRONG = "page {page} of database {database!r} is missing, or does not match its checksum in {sums}"

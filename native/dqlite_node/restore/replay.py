@@ -12,11 +12,11 @@ from itertools import chain
 
 from dqlite_dbapi.protocol.verification import name_databases
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.database_builder import Builder, Reached
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Checksums, index_of, prefetch
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.restore.database_builder import Builder, Reached
 
 MAX_LOOKAHEAD = 4096  #: pages after the target that are read to reach the next checksums
 

@@ -14,10 +14,10 @@ from dqlite_node.archive.branches import Forked, add_branch, branches, close_bra
 from dqlite_node.archive.objects import Cluster, Previous, Start, Term, segment_name
 from dqlite_node.archive.owner import Ownership, assign
 from dqlite_node.archive.peer_queries import Peers
-from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.reader import Archive
 from tests.node.archive.made_up import follow, restored
 from tests.node.archive.test_damage import write
 

@@ -21,17 +21,17 @@ from dqlite_node.archive.branches import (
     split_location,
     undecided,
 )
-from dqlite_node.archive.chosen_side import Part, main_line_parts, parts
-from dqlite_node.archive.database_builder import Builder, Period
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import MAIN, BaseBackup, Objects, Previous, index_of, segment_name
 from dqlite_node.archive.owner import source_of
-from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
-from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.lineage import Source
 from dqlite_node.data.log.packed_segment import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.restore.chosen_side import Part, main_line_parts, parts
+from dqlite_node.restore.database_builder import Builder, Period
+from dqlite_node.restore.replay import Mismatch, Replay
+from dqlite_node.restore.streaming_checksum import ChecksumSink
 
 _GAP = "the members deleted log entries before they were archived"
 _TAKEOVER = "the next cluster was not archived before it took the archive over"

@@ -14,13 +14,13 @@ from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import COMMAND
 from dqlite_node import LocalCluster
-from dqlite_node.archive import commit_states
-from dqlite_node.archive.commit_states import first_commit_after, last_entry, time_before_commit
-from dqlite_node.archive.restore import periods
 from dqlite_node.archive.restore_points import Stamp, show_stamp
 from dqlite_node.cli.history import read_time
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore import commit_states
+from dqlite_node.restore.commit_states import first_commit_after, last_entry, time_before_commit
+from dqlite_node.restore.restore import periods
 from tests.node.archive.made_up import base_of, follow, member
 from tests.support.logins import OLD
 from tests.support.logs import command, page, write_segment

@@ -12,12 +12,12 @@ from dqlite_dbapi import Connection, Options
 from dqlite_dbapi.backup.snapshot import FileSink
 from dqlite_dbapi.util.time_format import format_time
 from dqlite_dbapi.wire.log import PAGE, Kind, Transaction, listed_pages
-from dqlite_node.archive.database_builder import BATCH_PAGES, Builder
-from dqlite_node.archive.history_reader import MemberHistory
-from dqlite_node.archive.restore import NeverExisted, member_histories, microseconds, try_each
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp, timestamp_of
 from dqlite_node.data.base.page_changes import now
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.database_builder import BATCH_PAGES, Builder
+from dqlite_node.restore.history_reader import MemberHistory
+from dqlite_node.restore.restore import NeverExisted, member_histories, microseconds, try_each
 
 Progress = Callable[[int, int], object]
 
