@@ -18,7 +18,7 @@ ROOT = HERE.parents[1]
 PROGRAMS = HERE / "programs"
 CACHE = ROOT / "build" / "releases"
 #: The first format with each of these.
-DIRECTORIES, ARCHIVES, PARTS, USERS, SUBFOLDER, BRANCHES, MERGED = range(1, 8)
+DIRECTORIES, ARCHIVES, PARTS, USERS, SUBFOLDER, BRANCHES, MERGED, UNDO_RECORDS = range(1, 9)
 
 
 class Release(NamedTuple):
