@@ -233,7 +233,7 @@ def _record(live: Connection[Any], plan: Plan, outcomes: dict[str, Outcome]) -> 
             has_new_keys = record.has_new_keys or outcome.is_renumbered
             has_left_rows = record.has_left_rows or bool(outcome.left)
             records.add(live, Record(record.stamp, record.table, has_new_keys, has_left_rows))
-        elif outcome.left:
+        elif rows.has_left_inserted(live, outcome.table):
             # A second undo of the first commit would double the restored rows that are left.
             records.note_left_rows(live, record)
         else:

@@ -75,6 +75,12 @@ def mark_left(live: Connection[Any], table: Table) -> list[int]:
     return numbers
 
 
+def has_left_inserted(live: Connection[Any], table: Table) -> bool:
+    """Whether any row that the commit inserted is marked as left."""
+    query = f"SELECT 1 FROM {table.staging} WHERE kind = 'inserted' AND is_left LIMIT 1"
+    return bool(live.execute(query).fetchall())
+
+
 def remove_inserted(live: Connection[Any], table: Table) -> int:
     """Delete the rows that the commit inserted, and return their count."""
     if "inserted" not in table.counts:
