@@ -224,7 +224,8 @@ def _show_outcomes(plan: Plan, outcomes: Sequence[Outcome], shown: Sequence[Doub
             first = "take this undo back, " if outcome.has_changed else ""
             _warn(
                 f"check the left rows of {outcome.table.name!r}: they may contain the mistake. If a"
-                f" later commit repeated it, {first}undo that commit, and run this command again"
+                f" later commit repeated it, {first}undo that commit, and run this command again;"
+                " otherwise correct them with SQL"
             )
         for doubt in outcome.doubts:
             if doubt not in shown:

@@ -15,26 +15,29 @@ from dqlite_node.undo.changes import Changes
 from dqlite_node.undo.tables import Table
 
 _CASCADES = """SELECT "table" FROM pragma_foreign_key_list(?, 'pre') WHERE on_delete = 'CASCADE'"""
-_UNIQUE_COLUMNS = """
-SELECT c.name FROM pragma_index_list(?, 'pre') i, pragma_index_info(i.name, 'pre') c
-WHERE i."unique" """
+_SET_ON_DELETE = """
+SELECT "from" FROM pragma_foreign_key_list(?, 'pre') WHERE on_delete LIKE 'SET %'"""
 
 
 def refilled_tables(changes: Changes, tables: dict[str, Table], kind: Kind, rows: int) -> set[str]:
     """Return the folded names of such `tables`. `kind` and `rows` are those of the log entry."""
-    if Kind.DELETED not in kind or rows <= _plainly_deleted(changes, tables):
+    if Kind.DELETED not in kind:
         return set()
+    # The most rows that the commit can have deleted and inserted again; an UPDATE counts 1 or more.
+    most = rows - _plainly_deleted(changes, tables) - (Kind.UPDATED in kind)
 
-    # After a REPLACE that cascades, the entry counts just the rows that are gone. An emptied table
-    # gives the same count if each of its rows had one child.
+    # A REPLACE that cascades counts the rows that are gone, and a DELETE and an UPDATE all changes.
     gone = sum(table.counts.get("deleted", 0) for table in tables.values())
+    updated = sum(table.counts.get("updated", 0) for table in tables.values())
+    is_explained = Kind.UPDATED in kind and gone > 0 and rows in (gone, gone + updated)
     return {
         name
         for name, table in tables.items()
-        if _reuses_keys(table)
+        if 0 < table.counts.get("updated", 0) <= most
+        and _reuses_keys(table)
         and _has_unexplained_updates(changes, table)
-        and (rows != gone or rows == _size_before(changes, table))
-        and (Kind.UPDATED not in kind or _has_only_key_in_common(changes, table))
+        and not _has_recognizable_rows(changes, table)
+        and (not is_explained or "deleted" in table.counts or _has_moved_values(changes, table))
     }
 
 
@@ -48,10 +51,6 @@ def _plainly_deleted(changes: Changes, tables: dict[str, Table]) -> int:
     return count
 
 
-def _size_before(changes: Changes, table: Table) -> int:
-    return int(changes.past.execute(f"SELECT count(*) FROM pre.{table.sql}").fetchone()[0])
-
-
 def _reuses_keys(table: Table) -> bool:
     """Whether SQLite reuses its keys. A program that repeats a key means the same row."""
     words = {token.upper for token in single_tokens(table.definition)}
@@ -59,14 +58,31 @@ def _reuses_keys(table: Table) -> bool:
 
 
 def _has_unexplained_updates(changes: Changes, table: Table) -> bool:
-    """Whether a column was overwritten that no trigger maintains."""
+    """Whether a column was overwritten that no trigger or foreign key maintains."""
     writers = triggers.writing_to(changes, fold(table.name))
     maintained = {name for trigger in writers for name in names_in(trigger.sql)}
+    maintained |= {fold(name) for (name,) in changes.past.execute(_SET_ON_DELETE, [table.name])}
     return any(fold(each.name) not in maintained for each in table.overwritten)
 
 
-def _has_only_key_in_common(changes: Changes, table: Table) -> bool:
-    """Whether a unique value or all columns differ, so that only the key says it is one row."""
-    unique = {name for (name,) in changes.past.execute(_UNIQUE_COLUMNS, [table.name])}
-    overwritten = {each.name for each in table.overwritten}
-    return bool(unique & overwritten) or len(overwritten) == len(table.columns) - len(table.key)
+def _has_recognizable_rows(changes: Changes, table: Table) -> bool:
+    """Whether the columns that no updated row has changed tell one of them from all other rows."""
+    (key,) = table.key
+    kept = [each.sql for each in table.columns if each != key and each not in table.overwritten]
+    query = (
+        f"SELECT 1 FROM pre.{table.sql} GROUP BY {', '.join(kept)} HAVING count(*) = 1"
+        f" AND {key.sql} IN (SELECT {key.old} FROM {table.staging} WHERE kind = 'updated')"
+        f" AND (SELECT count(*) FROM pre.{table.sql}) > 1 LIMIT 1"
+    )
+    return bool(kept and changes.past.execute(query).fetchall())
+
+
+def _has_moved_values(changes: Changes, table: Table) -> bool:
+    """Whether a row has got a value that exactly one other changed row had before."""
+    return any(
+        changes.past.execute(
+            f"SELECT 1 FROM {table.staging} WHERE {each.new} != {each.old} AND {each.new} IN"
+            f" (SELECT {each.old} FROM {table.staging} GROUP BY 1 HAVING count(*) = 1) LIMIT 1"
+        ).fetchall()
+        for each in table.overwritten
+    )

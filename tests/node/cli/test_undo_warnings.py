@@ -23,6 +23,13 @@ INSERT INTO product (name) VALUES ('sofa'), ('bed'), ('desk');
 """
 SALES = "CREATE TABLE sale (id INTEGER PRIMARY KEY, product REFERENCES product {});"
 REIMPORT = "DELETE FROM product; INSERT INTO product (name) VALUES ('pen'), ('ink')"
+SHIFT = "DELETE FROM product; INSERT INTO product (name) VALUES ('pen'), ('sofa'), ('bed')"
+JOBS = "CREATE TABLE job (runs); INSERT INTO job VALUES (0);"
+STAGED = (
+    "CREATE TEMP TABLE file AS SELECT id, name FROM product WHERE {};"
+    " INSERT INTO product SELECT id, name, 0, 0 FROM file WHERE 1"
+    " ON CONFLICT DO UPDATE SET price = 0; DELETE FROM file"
+)
 RAISE = "UPDATE product SET price = price * 100"
 USERS = """
 CREATE TABLE user (id INTEGER PRIMARY KEY, name TEXT);
@@ -64,6 +71,12 @@ class Application:
     def preview(self, at, *words):
         """Return what the command says on stderr before it asks."""
         return self.command("undo", "--at", at, *words, status=64).stderr
+
+    def copy_prices_back(self, file, *options):
+        self.command("restore", str(file), *options)
+        with closing(sqlite3.connect(file)) as old:
+            rows = old.execute("SELECT price, id FROM product").fetchall()
+        self.db.executemany("UPDATE product SET price = ? WHERE id = ?", rows)
 
     def take_back(self, done):
         return self.undo(shlex.split(done.stdout.splitlines()[-1])[-1])
@@ -113,19 +126,28 @@ class TestLeftRows:
         app.undo(newer)
         (options,) = re.findall("`dqlite-py restore URL FILE (.*)`", app.undo(older).stderr)
 
-        app.command("restore", str(tmp_path / "old.db"), *shlex.split(options))
-        with closing(sqlite3.connect(tmp_path / "old.db")) as old:
-            rows = old.execute("SELECT price, id FROM product").fetchall()
-        app.db.executemany("UPDATE product SET price = ? WHERE id = ?", rows)
+        app.copy_prices_back(tmp_path / "old.db", *shlex.split(options))
         assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
 
-    def test_undo_that_was_taken_back_in_part_does_not_count_as_done(self, app):
+    def test_remedy_works_if_a_row_was_edited_before_the_undo_is_taken_back(self, app):
         app.run(PRODUCTS)
-        at = app.commit(RAISE)
-        done = app.undo(at)
+        older, newer = app.commit(RAISE), app.commit(f"{RAISE} WHERE id = 3")
+        done = app.undo(older)
         app.run("UPDATE product SET price = 6 WHERE id = 1")
+
         app.take_back(done)
-        assert "may still contain the mistake" in app.undo(at).stderr
+        app.undo(newer)
+        assert "product: 2 set back, 1 left" in app.undo(older).stdout
+        assert app.rows("SELECT price FROM product ORDER BY id") == [(6,), (5,), (5,)]
+
+    def test_restored_row_that_outlives_the_take_back_is_not_restored_twice(self, app):
+        app.run(PRODUCTS)
+        at = app.commit("DELETE FROM product")
+        done = app.undo(at)
+        app.run("UPDATE product SET name = 'couch' WHERE id = 1")
+        app.take_back(done)
+        assert "may still contain the mistake" in app.undo(at, "--new-keys").stderr
+        assert app.rows("SELECT name FROM product") == [("couch",)]
 
     def test_records_keep_the_form_that_0_6_0_reads(self, app):
         app.run(PRODUCTS)
@@ -164,11 +186,14 @@ def test_migration_can_stay_applied(app, table, columns, step):
     assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
 
 
-def test_migration_that_changed_the_schema_names_the_old_values(app):
+def test_migration_that_changed_the_schema_names_the_old_values(app, tmp_path):
     app.run(PRODUCTS)
     at = app.commit(f"{RAISE}; CREATE INDEX prices ON product (price)")
     refused = app.command("undo", "--at", at, "--table", "product", "--yes", status=1)
-    assert "copy old values back from the file" in refused.stderr
+    assert "from the file that `dqlite-py restore URL FILE --at TIME` writes" in refused.stderr
+
+    app.copy_prices_back(tmp_path / "old.db", "--at", at)
+    assert app.rows("SELECT DISTINCT price FROM product") == [(5,)]
 
 
 def test_warning_comes_before_the_question_and_only_once(app, monkeypatch):
@@ -254,6 +279,21 @@ class TestFullTextIndex:
         found = app.rows("SELECT rowid FROM search('apple OR x OR pear')")
         assert found == app.rows("SELECT rowid FROM doc ORDER BY 1")
 
+    def test_remedy_repairs_a_contentless_fts4_index(self, app):
+        create = "CREATE VIRTUAL TABLE search USING fts4 (body, content='');"
+        add = self.ADD.replace("(rowid", "(docid")
+        app.run(f"""
+            CREATE TABLE doc (body); {create}
+            CREATE TRIGGER added AFTER INSERT ON doc BEGIN {add} END;
+            CREATE TRIGGER gone AFTER DELETE ON doc WHEN 0 BEGIN DELETE FROM search; END;
+            INSERT INTO doc VALUES ('apple')""")
+        said = app.undo(app.commit("INSERT INTO doc VALUES ('pear')")).stderr
+        assert "fill it again from 'doc', after you have dropped and created it" in said
+
+        app.run(f"DROP TABLE search; {create}")
+        app.run("INSERT INTO search (docid, body) SELECT rowid, body FROM doc")
+        assert app.rows("SELECT docid FROM search WHERE search MATCH 'apple OR pear'") == [(1,)]
+
     @pytest.mark.parametrize(("options", "remove"), [("", REMOVE), (", content=doc", FORGET)])
     def test_complete_triggers_get_no_warning(self, app, options, remove):
         self.create(app, options, f"BEGIN {remove} {self.ADD}")
@@ -326,11 +366,51 @@ class TestReimport:
         app.run("DELETE FROM sale WHERE id = 7; UPDATE product SET sold = 0 WHERE id = 2")
         assert (app.rows("SELECT * FROM product"), app.rows("SELECT * FROM sale")) == old
 
-    def test_unique_value_shows_it_beside_an_update(self, app):
-        app.run(PRODUCTS + SALES.format(""))
-        at = app.commit(f"{REIMPORT}; UPDATE product SET price = 5")
+    @pytest.mark.parametrize(
+        "mistake",
+        [
+            f"{REIMPORT}; UPDATE product SET price = 5",
+            f"{REIMPORT}; UPDATE job SET runs = 1",
+            f"{REIMPORT}, ('pad'); UPDATE job SET runs = 1",
+            f"{SHIFT}; UPDATE product SET price = 5",
+            SHIFT,
+            f"{SHIFT}; INSERT INTO sale SELECT id, id FROM product",
+            "DELETE FROM product WHERE id > 1; INSERT INTO product (name) VALUES ('pen'), ('ink')",
+        ],
+        ids=["update", "fewer", "as many", "shift, update", "shift", "children too", "some rows"],
+    )
+    def test_reload_is_noticed_beside_updates_and_cascades(self, app, mistake):
+        app.run(PRODUCTS.replace("UNIQUE", "") + SALES.format("ON DELETE CASCADE") + JOBS)
+        app.run("INSERT INTO sale SELECT id, id FROM product")
+        at = app.commit(mistake)
         app.run("INSERT INTO sale VALUES (7, 2)")
         assert "  sale: id=7, product=2\n" in app.undo(at).stderr
+
+    def test_undeclared_reference_is_not_listed(self, app):
+        app.run(f"{PRODUCTS} CREATE TABLE sale (product)")
+        at = app.commit(REIMPORT)
+        app.run("INSERT INTO sale VALUES (2); UPDATE product SET sold = 1 WHERE id = 1")
+        assert app.undo(at).stderr.endswith("new ones:\n  product: id=1\n")
+
+    @pytest.mark.parametrize("children", [1, 200])
+    def test_children_that_a_delete_set_to_null_are_the_same_rows(self, app, children):
+        app.run(PRODUCTS + SALES.format("ON DELETE SET NULL, note"))
+        app.db.executemany("INSERT INTO sale (product) VALUES (?)", [(1,)] * children)
+        at = app.commit("DELETE FROM product WHERE id = 1")
+        app.run("UPDATE sale SET note = 'paid'")
+        assert not app.undo(at).stderr
+        assert app.rows("SELECT product, note FROM sale") == [(1, "paid")] * children
+
+    def test_children_of_a_replaced_parent_that_is_left_can_be_deleted(self, app):
+        app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 3)")
+        at = app.commit("REPLACE INTO product VALUES (3, 'desk', 0, 0)")
+        app.run("DELETE FROM product WHERE id = 3; INSERT INTO product (name) VALUES ('lamp')")
+        assert "get old rows of 'sale' back" in app.preview(at)
+
+        (key,) = re.findall(r"those children:\n  product: id=(\d+)", app.undo(at).stderr)
+        assert app.rows("SELECT * FROM sale") == [(1, 3)]
+        app.run(f"DELETE FROM sale WHERE product = {key}")
+        assert not app.rows("SELECT * FROM sale")
 
     def test_old_children_of_left_rows_are_listed(self, app):
         app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 2)")
@@ -359,8 +439,19 @@ class TestReimport:
              "DELETE FROM sale"),
             ("INSERT INTO sale SELECT NULL, 2 FROM sale;" * 7,
              "REPLACE INTO product (id, name) VALUES (2, 'bed 2')"),
+            ("", STAGED.format("1")),
+            ("", STAGED.format("id = 2")),
+            (JOBS, "UPDATE product SET name = upper(name); DELETE FROM job"),
+            ("", "UPDATE product SET name = upper(name); DELETE FROM sale"),
+            ("", "DELETE FROM product WHERE id = 1; UPDATE product SET name = upper(name)"),
+            ("UPDATE product SET price = id",
+             "UPDATE product SET name = replace(name, 'bed', 'cot'); DELETE FROM sale"),
+            ("", "DELETE FROM product; INSERT INTO product VALUES (1, 'sofa', 0, 0),"
+             " (2, 'bed', 0, 0)"),
         ],
-        ids=["update", "delete and update", "delete and upsert", "trigger", "replace"],
+        ids=["update", "delete and update", "delete and upsert", "trigger", "replace",
+             "staged upsert", "staged row", "rename, delete elsewhere", "rename, delete children",
+             "rename, delete others", "rename some", "reload with the same keys"],
     )  # fmt: skip
     def test_later_children_of_updated_rows_are_harmless(self, app, setup, mistake):
         app.run(PRODUCTS + SALES.format("ON DELETE CASCADE") + "INSERT INTO sale VALUES (1, 1)")
