@@ -25,7 +25,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.programs, pytest.mark.timeout(300)]
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 #: The pages' machines, and the addresses for which `Reader` has ports.
 NAMES = {f"db{n + 1}:9001": each for n, each in enumerate(CLUSTER)} | {"new1:9001": "127.0.0.1:1"}
-FORKS = "../reference/forks"
 BOOK = "CREATE TABLE book (title); INSERT INTO book VALUES ('Emma')"
 
 
@@ -321,7 +320,7 @@ def test_documented_restore_rebuilds_a_lost_cluster_from_its_archive(
     machines.run(0, shown("continuous-backup", "chown"))
     assert has_the_book(tmp_path / "books.db")
     assert has_the_book(hosts.addresses[:1])
-    machines.run(0, shown(FORKS, "assign-archive"))
+    machines.run(0, shown("forks", "assign-archive"))
     assert list(tmp_path.glob("archive/*/owner"))
 
 
@@ -342,7 +341,7 @@ def test_documented_steps_end_a_fork(tmp_path: Path) -> None:
     commit("production", "UPDATE book SET title = 'Persuasion'")
 
     check, query = (
-        shown(FORKS, words).replace("/mnt/backup/books", str(archive)).strip()
+        shown("forks", words).replace("/mnt/backup/books", str(archive)).strip()
         for words in ("--check", "--sql")
     )
     listed = reader.run(f"! {check} 2>&1")
