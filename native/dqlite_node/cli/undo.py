@@ -62,7 +62,7 @@ def undo(url: Options, at: str, names: Sequence[str], new_keys: bool, yes: bool)
 
     Later changes win, and the command lists the rows that it leaves for that reason. Triggers do
     not fire, except those that keep a full-text index. On a secured cluster, you need an operator's
-    login or the secret.
+    login, the secret, or a certificate with the roles backup and client.
     """
     from dqlite_node.restore.commit_states import first_commit_after
     from dqlite_node.undo.changes import compare
