@@ -81,7 +81,7 @@ class Profile:
     """What one member reports about itself: its settings, its state and its release.
 
     `leader`: the address of the leader that it knows, or "". `members`: its list of the members.
-    Members of other programs, and some of 0.1.0, report only these two.
+    Plain libdqlite members, and some of 0.1.0, report only these two.
 
     `id`: the member's id. `settings`: those that all members should share, as text by name.
     `voters`: how many the cluster should have. `origin`: which cluster this one has replaced, if

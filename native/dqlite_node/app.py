@@ -75,7 +75,7 @@ class App(AppCompat):
             bootstrap the cluster together, once all are up. Later starts do not need the list.
             Without it the member starts a cluster of its own.
         voters: Target number of voters; odd, at least 3, and the same for all members.
-        standbys: Target number of standbys, which have a copy of the data but no vote.
+        standbys: Target number of standbys, which have all data but no vote.
         failure_domain: Number of the member's rack or zone; voters are spread across zones.
         weight: Members with a lower weight are preferred as voters and standbys. A tiebreaker's
             default is 1000.

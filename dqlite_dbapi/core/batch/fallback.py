@@ -1,4 +1,4 @@
-"""Sends the rows of `executemany` to members of other programs, which lack EXEC_MANY.
+"""Sends the rows of `executemany` to plain libdqlite members, which lack EXEC_MANY.
 
 A plain INSERT becomes a multi-row INSERT (see `sql.multi_insert`). Other statements go row by row.
 """

@@ -25,7 +25,7 @@ STOP_TIMEOUT = 3.0  #: seconds; an unfinished checkpoint is repeated at the next
 POLL_INTERVAL = 0.2  #: seconds; a writer can add 10 MB to the log in this time
 MAX_RETRY_DELAY = 10.0  #: seconds; up to this, a retry waits as long as the attempt took
 LEASE_FACTOR = 64  #: a lease retains this many times `kept_log`, even if the databases are small
-SNAPSHOT_TTL = 60.0  #: seconds for which a snapshot for members of other programs is kept
+SNAPSHOT_TTL = 60.0  #: seconds for which a snapshot for plain libdqlite members is kept
 SNAPSHOT_GRACE = 10.0  #: seconds for which it stays after that: libdqlite may be about to read it
 CLOSE_INTERVAL = 1.0  #: minimum seconds between early closes of a segment
 MAX_SEGMENTS = 100  #: beyond this, only large drops close a segment: all are listed often
@@ -211,7 +211,7 @@ class Checkpointer:
             self._closed_at = now
 
     def _offer_snapshot(self) -> None:
-        """Write a snapshot when a member of another program needs one, and remove it later."""
+        """Write a snapshot when a plain libdqlite member needs one, and remove it later."""
         if libdqlite.wants_snapshot():
             while self.base.follow(libdqlite.complete_index(), lag=0):
                 pass
