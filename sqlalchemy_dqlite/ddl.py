@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from sqlalchemy import Column, DefaultClause, ForeignKeyConstraint, Table, TextClause
 from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteTypeCompiler
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from sqlalchemy import types
     from sqlalchemy.sql.visitors import Visitable
     from sqlalchemy.types import TypeEngine
+
+    from .ilike import IlikeCompiler
 
 _DQLITE_PREFIX = "dqlite_"
 _SQLITE_PREFIX = "sqlite_"
@@ -98,6 +100,11 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
             return stored.text
         sql = super().get_column_default_string(column)
         return sql and translate_default(sql, stored_type(column.type, self.dialect))
+
+    def visit_create_table_as(self, element: Any, **kw: Any) -> str:
+        """Compile CREATE TABLE AS (SQLAlchemy 2.1). The schema does not store its query."""
+        cast("IlikeCompiler", self.sql_compiler).is_for_schema = False
+        return super().visit_create_table_as(element, **kw)
 
     def visit_foreign_key_constraint(self, constraint: ForeignKeyConstraint, **kw: Any) -> Any:
         """Compile a foreign key, or warn that it is left out. `public` means this database."""

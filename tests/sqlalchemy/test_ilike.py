@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 import sqlalchemy as sa
 from alembic.migration import MigrationContext
+from sqlalchemy.dialects.sqlite import insert
 from sqlalchemy.schema import CreateIndex, CreateTable
 
 import dqlite_dbapi
@@ -47,6 +48,28 @@ def test_concurrent_transaction_that_searches_lets_others_write(people, db, make
             other.execute(PERSON.insert(), {"name": "Ann"})
     with db.connect() as connection:
         assert set(connection.scalars(sa.select(NAME))) == {*NAMES[1:], "Ann"}
+
+
+def test_upsert_finds_its_partial_index(make_engine):
+    table = sa.Table(
+        "t", sa.MetaData(), name := sa.Column("name", sa.Text), sa.Column("n", sa.Integer)
+    )
+    sa.Index("i", name, unique=True, sqlite_where=name.ilike("%e"))
+    row = insert(table).values(name="Émile", n=1)
+    upsert = row.on_conflict_do_update([name], name.ilike("%e"), {"n": 2}, name.ilike("é%"))
+    with make_engine("&ilike=unicode").begin() as connection:
+        table.create(connection)
+        connection.execute(row)
+        connection.execute(upsert)
+        assert connection.execute(table.select()).all() == [("Émile", 2)]
+
+
+@pytest.mark.skipif(not hasattr(sa.Select, "into"), reason="needs SQLAlchemy 2.1")
+def test_create_table_as_copies_the_rows_that_its_query_finds(people, make_engine):
+    copy = sa.select(NAME).where(NAME.ilike("émile%")).into("found")
+    with make_engine("&ilike=unicode").begin() as connection:
+        connection.execute(copy)
+        assert connection.scalars(copy.table.select()).all() == ["Émile Zola"]
 
 
 @pytest.mark.parametrize("name", SCHEMES)
