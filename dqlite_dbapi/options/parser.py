@@ -387,7 +387,7 @@ def _apply_isolation_level(values: dict[str, Any], explicit: Mapping[str, object
 
 def _apply_mode(values: dict[str, Any], explicit: Mapping[str, object]) -> None:
     """Set `create` from `mode`. Raises `InterfaceError` if both were set, and disagree."""
-    if "mode" not in values:
+    if values.get("mode") is None:
         return
     creates = values["mode"] == "rwc"
     if "mode" in explicit and "create" not in explicit:

@@ -174,3 +174,9 @@ def test_commands_read_and_do_not_write(url, database, sources, monkeypatch):
         done = CliRunner().invoke(cli, words, catch_exceptions=False)
         assert done.exit_code != 0
         assert "mode=ro" in done.stderr, words
+
+
+def test_all_fields_of_options_with_create_false_can_be_passed_as_keywords():
+    options = dqlite_dbapi.parse_options("dqlite://db1/app", create=False)
+    keywords = {name: getattr(options, name) for name in ("create", "mode")}
+    assert dqlite_dbapi.parse_options("dqlite://db1/app", **keywords) == options
