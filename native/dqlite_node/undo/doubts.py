@@ -152,7 +152,7 @@ def children_of_left_rows(
     live: Connection[Any], plan: Plan, table: Table, keys: Sequence[ForeignKey]
 ) -> Iterator[Doubt]:
     """Warn if left rows get old children back: each may be a new row that has taken the key."""
-    if not table.has_primary_key or len(table.key) > 1:
+    if not table.reuses_keys:
         return
     (column,) = table.key
     left = f"SELECT {column.new} FROM {table.staging} WHERE kind = 'updated' AND is_left"

@@ -7,7 +7,6 @@ have caused many, or if a REPLACE has.
 
 from __future__ import annotations
 
-from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.identifiers import fold, names_in
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node.undo import triggers
@@ -34,7 +33,7 @@ def refilled_tables(changes: Changes, tables: dict[str, Table], kind: Kind, rows
         name
         for name, table in tables.items()
         if 0 < table.counts.get("updated", 0) <= most
-        and _reuses_keys(table)
+        and table.reuses_keys
         and _has_unexplained_updates(changes, table)
         and not _has_recognizable_rows(changes, table)
         and (not is_explained or "deleted" in table.counts or _has_moved_values(changes, table))
@@ -49,12 +48,6 @@ def _plainly_deleted(changes: Changes, tables: dict[str, Table]) -> int:
         if parents.isdisjoint(tables) and not triggers.writing_to(changes, name):
             count += table.counts.get("deleted", 0)
     return count
-
-
-def _reuses_keys(table: Table) -> bool:
-    """Whether SQLite reuses its keys. A program that repeats a key means the same row."""
-    words = {token.upper for token in single_tokens(table.definition)}
-    return table.rowid is None and words.isdisjoint({"AUTOINCREMENT", "WITHOUT"})
 
 
 def _has_unexplained_updates(changes: Changes, table: Table) -> bool:

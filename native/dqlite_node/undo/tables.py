@@ -100,6 +100,12 @@ class Table:
         return self.rowid not in self.key
 
     @property
+    def reuses_keys(self) -> bool:
+        """Whether SQLite reuses its keys. A program that repeats a key means the same row."""
+        words = {token.upper for token in single_tokens(self.definition)}
+        return self.rowid is None and words.isdisjoint({"AUTOINCREMENT", "WITHOUT"})
+
+    @property
     def create_staging(self) -> str:
         """The definition of the staging table, from its name on."""
         parts = ["number INTEGER PRIMARY KEY", "kind TEXT", "is_left INTEGER DEFAULT 0"]

@@ -467,3 +467,12 @@ class TestReimport:
         at = app.commit("DELETE FROM product; INSERT INTO product VALUES (1, 0)")
         app.run("INSERT INTO sale VALUES (7, '1')")
         assert not app.undo(at).stderr
+
+    @pytest.mark.parametrize("key", ["TEXT PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"])
+    def test_left_parent_with_such_a_key_gets_its_own_children_back(self, app, key):
+        app.run(f"CREATE TABLE product (id {key}, price); {SALES.format('ON DELETE CASCADE')}")
+        app.run("INSERT INTO product VALUES (1, 5); INSERT INTO sale SELECT 7, id FROM product")
+        at = app.commit("REPLACE INTO product VALUES (1, 0)")
+        app.run("UPDATE product SET price = 6")
+        assert "get old rows" not in app.undo(at).stderr
+        assert app.rows("SELECT price FROM sale JOIN product p ON p.id = product") == [(6,)]
