@@ -120,6 +120,9 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 	 * connection's memory has not changed.
 	 */
 	c->run->has_begun = changes_rows && is_further_row && c->view->version != NULL && c->run->taken == 0;
+	if (c->run->has_begun) { /* the end of the last row has turned this off */
+		watch_replacing(c, insert_target(c, statement));
+	}
 	c->run->worked = c->run->taken = 0;
 	int rc = run_to_end(c, statement);
 	if (rc == SQLITE_DONE && c->run->many.batch == 0 && breaks_keys(c)) {

@@ -360,12 +360,13 @@ def test_history_does_not_call_a_delete_an_update_for_setting_null(run, url):
     assert [line[2:] for line in listed(run, url)] == [["200", "deleted"]]
 
 
-def test_history_lists_a_replace_with_many_parameter_sets(run, url):
-    execute(url, *TASKS, "CREATE TABLE note (task REFERENCES task ON DELETE CASCADE)")
+@pytest.mark.parametrize("tasks", [TASKS, [TASKS[0], TASKS[-1]]], ids=["triggers", "plain"])
+def test_history_lists_a_replace_with_many_parameter_sets(run, url, tasks):
+    execute(url, *tasks, "CREATE TABLE note (task REFERENCES task ON DELETE CASCADE)")
     execute(url, "INSERT INTO note SELECT id FROM task")
     with closing(dqlite_dbapi.connect(url, autocommit=True, foreign_keys=True)) as connection:
         connection.executemany("REPLACE INTO task VALUES (?, 'new')", [[n] for n in range(120)])
-    assert before(run, url, "deleted")
+    assert [line[2] for line in listed(run, url)] == ["120"]
 
 
 def test_restore_warns_that_only_the_last_table_counts(run, orders):
