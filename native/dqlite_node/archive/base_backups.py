@@ -17,7 +17,7 @@ from itertools import takewhile
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node.archive.base_check import BaseCheck
+from dqlite_node.archive.base_check import BaseCheck, ReadFailed
 from dqlite_node.archive.branches import Branch, branches
 from dqlite_node.archive.bucket import LIFECYCLE_HINT, StoreTimeout
 from dqlite_node.archive.generation import Generation
@@ -219,6 +219,12 @@ class BaseBackups:
             _log.warning(
                 "member %s could not expire old data, because a request timed out: %s; %s",
                 self._settings.address, error.message, LIFECYCLE_HINT,
+            )  # fmt: skip
+        except ReadFailed as error:
+            _log.warning(
+                "member %s could not expire old data, because the store does not return a copy of"
+                " the databases: %s; check that the member can read all objects of the archive",
+                self._settings.address, error.message,
             )  # fmt: skip
         finally:  # also if the store forbids deleting
             if self._base_check.damage:

@@ -6,7 +6,11 @@ from collections.abc import Callable
 
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup
-from dqlite_node.errors import FileDamaged
+from dqlite_node.errors import ArchiveError, FileDamaged
+
+
+class ReadFailed(ArchiveError):
+    """The store has not returned a chunk, which says nothing about the backup."""
 
 
 class BaseCheck:
@@ -21,7 +25,7 @@ class BaseCheck:
     def is_intact(self, generation: Generation, base: BaseBackup) -> bool:
         """Whether all chunks exist and match their checksums.
 
-        Raises ArchiveError if the store fails, which says nothing about the backup.
+        Raises ArchiveError if the store fails; ReadFailed if it does so for a chunk.
         """
         folder = f"{generation.number:06}/data/{base.folder}/"
         if folder not in self._results:
@@ -41,4 +45,6 @@ class BaseCheck:
         except FileDamaged as error:
             generation.contents.names(folder, limit=1)  # fails if the whole volume is missing
             return FileDamaged(error.message)  # without the traceback, which holds the chunk
+        except ArchiveError as error:
+            raise ReadFailed(error.message) from error
         return None

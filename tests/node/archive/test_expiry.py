@@ -144,7 +144,7 @@ def test_expiry_reads_a_base_backup_once(
     assert [name for kind, name in requests if kind == "read" and "/data/" in name] == chunks
 
 
-def test_store_that_fails_during_the_check_is_not_taken_for_damage(
+def test_store_that_fails_during_the_check_is_reported_but_not_taken_for_damage(
     archive, log, writer, bases, monkeypatch, caplog
 ):
     def read(name, real=writer._archive.store.read):
@@ -155,8 +155,8 @@ def test_store_that_fails_during_the_check_is_not_taken_for_damage(
     maintain = start_leader(log, writer)
     with monkeypatch.context() as patch:
         patch.setattr(writer._archive.store, "read", read)
-        with pytest.raises(ArchiveError, match="connection refused"):
-            maintain()
+        maintain()
+    assert "does not return a copy of the databases: connection refused" in caplog.text
     assert Generation(archive, 1).bases == bases
     maintain()
     assert Generation(archive, 1).bases == bases[1:]
