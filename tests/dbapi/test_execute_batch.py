@@ -1,6 +1,7 @@
 """`execute_batch`: several writes, all or none, in one request or else in a block."""
 
 import asyncio
+import io
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import DataError, IntegrityError, Interrupted, OperationalError, ProgrammingError
 from dqlite_dbapi.protocol.session import Session
-from dqlite_dbapi.wire.constants import MAX_BATCH_STATEMENTS
+from dqlite_dbapi.wire.constants import LARGE_REQUEST, MAX_BATCH_STATEMENTS
 from tests.support.waiting import wait_until
 
 SCHEMA = """
@@ -175,6 +176,23 @@ def test_adapters_get_the_values_but_not_the_sql(db, stored):
     db.register_adapter(str, lambda text: text[::-1])
     db.execute_batch(inserts("ab", "cd", date(2026, 3, 14)))
     assert stored() == ["ba", "dc", "2026-03-14"]
+
+
+@pytest.mark.parametrize("begins", [False, True])
+@pytest.mark.parametrize("covers_natives", [False, True])
+def test_adapters_run_once_although_the_batch_is_too_large_for_a_request(
+    db, begins, covers_natives
+):
+    db.register_adapter(io.BytesIO, lambda file: file.read() or None)
+    if covers_natives:
+        db.register_adapter(bytes, lambda data: data * 2)
+    if begins:
+        db.execute("BEGIN IMMEDIATE")
+
+    values = [io.BytesIO(b"a"), io.BytesIO(), b"b", io.BytesIO(bytes(LARGE_REQUEST))]
+    db.execute_batch([("INSERT INTO log VALUES (length(?))", [each]) for each in values])
+    lengths = [v for (v,) in db.execute("SELECT v FROM log")]
+    assert lengths == [1, None, 2 if covers_natives else 1, LARGE_REQUEST]
 
 
 def test_comments_and_quotes_stay_in_their_text(db, stored):

@@ -96,7 +96,7 @@ def _name_statement(error: Error, index: int) -> None:
     error.hint = f"{place}; {error.hint}" if error.hint else place
 
 
-def run_in_block(executor: Executor, writes: Sequence[Write]) -> Flow[list[BatchResult]]:
+def run_in_block(executor: Executor, writes: list[Write]) -> Flow[list[BatchResult]]:
     """Run the statements in groups, as the body of the block."""
     results: list[BatchResult] = []
     while (start := len(results)) < len(writes):
@@ -136,28 +136,54 @@ def _run_each(executor: Executor, writes: Sequence[Write], start: int) -> Flow[l
     return results
 
 
+class _Adapted:
+    """The result of an adapter, as a parameter that no adapter converts again."""
+
+    def __init__(self, value: object) -> None:
+        self._value = value
+
+    def __conform__(self, _protocol: object) -> object:
+        return self._value
+
+
 class BatchRequest:
     """The request for one batch."""
 
-    def __init__(self, executor: Executor, writes: Sequence[Write]) -> None:
+    def __init__(self, executor: Executor, writes: list[Write]) -> None:
         self._executor = executor
         self._writes = writes
+        self._adapted: list[tuple[str, Sequence[object]]] = []  # the first writes, to be encoded
         self._message = b""
         self._results: list[BatchResult] | None = None
         self._failed: int | None = None  # the index in the batch of the statement that has failed
 
     def run(self) -> Flow[list[BatchResult] | None]:
-        """Run the statements. Returns None, with nothing sent, if one request cannot take them."""
+        """Run the statements. Returns None, with nothing sent, if one request cannot take them.
+
+        The list of writes then has the results of the adapters that have run.
+        """
         executor = self._executor
         if not self._writes:
             return []
         if self._is_usual():
             self._message = executor.call_user_code(self._encode)
-        if not 0 < len(self._message) <= LARGE_REQUEST:
-            return None
+        if 0 < len(self._message) <= LARGE_REQUEST:
+            yield from self._execute()
 
-        yield from self._execute()
+        if self._results is None:
+            self._keep_adapted()
         return self._results
+
+    def _keep_adapted(self) -> None:
+        """Keep adapters from running twice: one that reads a file would find it empty."""
+        for index, (_, adapted) in enumerate(self._adapted):
+            statement, values = self._writes[index]
+            # `__conform__` cannot return None.
+            kept = [
+                old if new is old or new is None else _Adapted(new)
+                for old, new in zip(values, adapted, strict=True)
+            ]
+            self._writes[index] = statement, kept
 
     def _execute(self) -> Flow[None]:
         executor = self._executor
@@ -195,7 +221,9 @@ class BatchRequest:
         """Return the message; no bytes if a value cannot be sent, which the block will report."""
         adapt = self._executor.adapters.adapt_all
         try:
-            return encode_batch([(each.text, adapt(values)) for each, values in self._writes])
+            for statement, values in self._writes:
+                self._adapted.append((statement.text, adapt(values)))
+            return encode_batch(self._adapted)
         except (DataError, ProgrammingError):
             return b""
 
@@ -233,7 +261,7 @@ class BatchRequest:
 class _GroupRequest(BatchRequest):
     """The request for a part of a batch, in a block that has the write lock. It commits nothing."""
 
-    def __init__(self, executor: Executor, writes: Sequence[Write], start: int) -> None:
+    def __init__(self, executor: Executor, writes: list[Write], start: int) -> None:
         """`start`: the index of the first statement in its batch."""
         super().__init__(executor, writes)
         self._start = self._failed = start
