@@ -4,6 +4,7 @@ import asyncio
 import io
 import random
 import sqlite3
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import date
@@ -193,6 +194,17 @@ def test_adapters_run_once_although_the_batch_is_too_large_for_a_request(
     db.execute_batch([("INSERT INTO log VALUES (length(?))", [each]) for each in values])
     lengths = [v for (v,) in db.execute("SELECT v FROM log")]
     assert lengths == [1, None, 2 if covers_natives else 1, LARGE_REQUEST]
+
+
+def test_values_that_are_too_large_for_a_request_are_not_copied_together(db):
+    batch = [("INSERT INTO log VALUES (length(?))", [bytes(LARGE_REQUEST // 16)])] * 32
+    tracemalloc.start()
+    try:
+        db.execute_batch(batch)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < LARGE_REQUEST
 
 
 def test_comments_and_quotes_stay_in_their_text(db, stored):

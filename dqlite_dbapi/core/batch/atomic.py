@@ -33,6 +33,7 @@ from dqlite_dbapi.wire.responses import Progress, Result, decode_batch
 
 #: A statement, and its values in the order of its slots.
 Write = tuple[Statement, Sequence[object]]
+_SIZED = (str, bytes, bytearray)
 
 
 class BatchResult(NamedTuple):
@@ -218,13 +219,20 @@ class BatchRequest:
         return self._writes[0][0]
 
     def _encode(self) -> bytes:
-        """Return the message; no bytes if a value cannot be sent, which the block will report."""
+        """Return the message; no bytes if the values are too large, or one cannot be sent."""
         adapt = self._executor.adapters.adapt_all
+        size = 0  # a lower bound, which avoids the copy of values that cannot fit
         try:
             for statement, values in self._writes:
-                self._adapted.append((statement.text, adapt(values)))
+                adapted = adapt(values)
+                self._adapted.append((statement.text, adapted))
+                for value in adapted:
+                    if isinstance(value, _SIZED):
+                        size += len(value)
+                if size > LARGE_REQUEST:
+                    return b""
             return encode_batch(self._adapted)
-        except (DataError, ProgrammingError):
+        except (DataError, ProgrammingError):  # which the block will report
             return b""
 
     def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
