@@ -69,12 +69,22 @@ def doubled_rows(live: Connection[Any], plan: Plan, table: Table) -> Iterator[Do
         added = now.get(number, [])[len(then.get(number, [])) + left :]
         surplus += added[:returning]
     if surplus:
-        (rowid,) = table.key
         yield Doubt(
             f"the undo doubles {len(surplus):,} of the rows of {table.name!r}, since equal ones"
-            " were written after the commit. If those were a repair, run this once:"
-            f" DELETE FROM {table.sql} WHERE {rowid.name} IN ({', '.join(map(str, surplus))})"
+            " were written after the commit. If those were a repair, run this once after the undo:"
+            f" {_delete_duplicates(table, surplus)}"
         )
+
+
+def _delete_duplicates(table: Table, rowids: Sequence[int]) -> str:
+    """Return a DELETE of these rows. It spares a new row that has taken one of their rowids."""
+    (rowid,) = table.key
+    is_equal = all_of(f"b.{each.sql} IS a.{each.sql}" for each in table.columns)
+    return (
+        f"DELETE FROM {table.sql} AS a WHERE {rowid.name} IN ({', '.join(map(str, rowids))})"
+        f" AND EXISTS (SELECT 1 FROM {table.sql} AS b"
+        f" WHERE b.{rowid.name} != a.{rowid.name} AND {is_equal})"
+    )
 
 
 def _equal_rows(database: Database, schema: str, table: Table) -> dict[int, list[int]]:

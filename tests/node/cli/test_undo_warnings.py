@@ -216,8 +216,20 @@ class TestTableWithoutKey:
         said = app.preview(at) if is_before else app.undo(at).stderr
         assert "doubles 2 of the rows of 'role'" in said
 
-        app.run(*re.findall("run this once: (.*)", said))
-        assert not app.undo(at).stderr
+        if is_before:
+            app.undo(at)
+        app.run(*re.findall("run this once after the undo: (.*)", said))
+        assert app.rows(ROLES) == [*OLD_ROLES, ("owner", "later")]
+
+    def test_printed_statement_spares_a_new_row_with_the_same_rowid(self, app):
+        app.run(USERS)
+        at = app.commit("DELETE FROM role")
+        app.run("INSERT INTO role (rowid, user, role) VALUES (9, 1, 'admin')")
+        said = app.undo(at).stderr
+        app.run("DELETE FROM role WHERE rowid = 9")
+        app.run("INSERT INTO role (rowid, user, role) VALUES (9, 1, 'later')")
+
+        app.run(*re.findall("run this once after the undo: (.*)", said))
         assert app.rows(ROLES) == [*OLD_ROLES, ("owner", "later")]
 
     def test_equal_row_that_was_there_before_is_harmless(self, app):
