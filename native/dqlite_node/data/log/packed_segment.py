@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import hashlib
+import io
 import json
 import os
 from collections.abc import Iterable, Sequence
@@ -68,12 +69,16 @@ class Codec:
 
         `content` comes in chunks, so that it need not be in memory twice.
         """
-        packed = list(deflate(content, compresses=compresses))
+        packed = deflate(content, compresses=compresses)
         if self._cipher is None:
+            stored = io.BytesIO()  # unlike a join, it needs no second copy of the chunks
+            stored.write(_PLAIN)
             digest = hashlib.sha256()
             for chunk in packed:
+                stored.write(chunk)
                 digest.update(chunk)
-            return b"".join([_PLAIN, *packed, digest.digest()])
+            stored.write(digest.digest())
+            return stored.getvalue()
 
         nonce = os.urandom(_NONCE)
         encrypted: bytes = self._cipher.encrypt(nonce, b"".join(packed), name.encode())
