@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -10,8 +11,10 @@ import pytest
 
 from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster, Node
+from dqlite_node.data.directory.file_names import TOKENS_FILE
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
+from tests.support.ports import reserve_port
 from tests.support.segments import last_written
 from tests.support.waiting import wait_until
 
@@ -180,6 +183,32 @@ def test_a_leader_whose_disk_has_stalled_hands_over_and_no_commit_fails(start):
         assert scene.write(db, 220, MB) <= MAX_MEMORY
         assert scene.cluster.wait_leader() != scene.leader.address
     assert scene.have_all(db, 220)
+
+
+def test_a_stalled_leader_hands_over_while_it_waits_to_renew_its_token(interposer, tmp_path):
+    """A member renews its token once it has a peer. A FIFO in place of the file holds that up."""
+    options = {"launcher": interposer.launcher, **OPTIONS}
+    with ExitStack() as stack:
+        members = []
+        for number in (1, 2, 3):
+            address = f"127.0.0.1:{stack.enter_context(reserve_port()).getsockname()[1]}"
+            member = Node(address, tmp_path / str(number), number, **options)
+            members.append(stack.enter_context(closing(member)))
+            member.start()
+        leader, *followers = members
+        tokens = tmp_path / "1" / TOKENS_FILE
+        os.mkfifo(tokens)
+        client = stack.enter_context(Client([leader.address], timeout=60))
+        for member in followers:
+            client.add(member.id, member.address)
+        db = stack.enter_context(closing(connect(leader.address, autocommit=True)))
+        db.execute("CREATE TABLE t (a)")
+
+        with tokens.open("wb"), interposer("hanging log", leader.pid):
+            tokens.unlink()
+            for _ in range(20):
+                db.execute(INSERT, [MB])
+            wait_until(lambda: client.leader() != leader.address, 60)
 
 
 @pytest.mark.sanitizer
