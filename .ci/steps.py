@@ -49,6 +49,7 @@ OTHER_TESTS = (
     "tests/*test_*",
     "tests/checkers/*",
     "tests/costs/*",
+    "tests/support/postgres.py",
     "benchmarks/*",
 )
 TESTS = (*MEMBER_TESTS, *NODE_TESTS, *OTHER_TESTS, *MANUAL)
