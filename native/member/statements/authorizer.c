@@ -299,6 +299,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	if (action == SQLITE_INSERT && c->run->inserts_into == 0) { /* the statement's own table comes first */
 		c->run->inserts_into = hash_of_table(a);
 	}
+	c->run->changes_old_rows |= action == SQLITE_DELETE || action == SQLITE_UPDATE;
 	if (is_write(action) || changes_schema(action)) {
 		c->run->work |= WORK_ROWS;
 		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;

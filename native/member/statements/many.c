@@ -120,7 +120,7 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 	 * connection's memory has not changed.
 	 */
 	c->run->has_begun = changes_rows && is_further_row && c->view->version != NULL && c->run->taken == 0;
-	if (c->run->has_begun) { /* the end of the last row has turned this off */
+	if (c->run->has_begun && may_change_old_rows(c, statement)) { /* the end of the last row has turned this off */
 		watch_replacing(c, insert_target(c, statement));
 	}
 	c->run->worked = c->run->taken = 0;

@@ -23,7 +23,7 @@ static void note_row(void *connection, sqlite3 *db, int operation, const char *s
 	}
 }
 
-/* Only while it is needed: with a hook, a DELETE without WHERE visits each row. */
+/* Only while it is needed: with a hook, each inserted row costs more, and a DELETE without WHERE visits each row. */
 void update_row_hook(struct connection *c)
 {
 	sqlite3_preupdate_hook(c->db, c->run->replacing.table != 0 || c->run->row_observer != NULL ? note_row : NULL, c);
@@ -31,6 +31,8 @@ void update_row_hook(struct connection *c)
 
 void watch_replacing(struct connection *c, uint64_t table)
 {
-	c->run->replacing = (struct replacing){ .table = table };
-	update_row_hook(c);
+	if (table != 0 || c->run->replacing.table != 0) {
+		c->run->replacing = (struct replacing){ .table = table };
+		update_row_hook(c);
+	}
 }

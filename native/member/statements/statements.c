@@ -35,6 +35,7 @@ struct statement {
 	bool is_heavy; /* it was slow to compile, or has a long text */
 	struct tables tables; /* that it may write */
 	uint64_t inserts_into;
+	bool changes_old_rows;
 	unsigned actions;
 	unsigned work;
 	enum pace pace;
@@ -159,6 +160,13 @@ uint64_t insert_target(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
 	return s != NULL && (s->actions & (ACTION_INSERT | ACTION_OTHER)) == ACTION_INSERT ? s->inserts_into : 0;
+}
+
+bool may_change_old_rows(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	/* SQLite compiles it again by itself after a change of the schema, which may have added a foreign key. */
+	return s == NULL || s->changes_old_rows || sqlite3_stmt_status(handle, SQLITE_STMTSTATUS_REPREPARE, 0) > 0;
 }
 
 /* Called after each step of a write. One that has changed no row does not count: else a worker that looks for a job, in a transaction
@@ -321,6 +329,7 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 	}
 	c->run->actions = c->run->work = 0;
 	c->run->inserts_into = 0;
+	c->run->changes_old_rows = false;
 	c->commit->compiled = (struct tables){ 0 };
 	c->run->searches = 0;
 	c->run->is_privileged = false;
@@ -401,6 +410,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 		s->actions = only_reads(*out) ? c->run->actions & ~ACTIONS_ON_ROWS : c->run->actions;
 		s->tables = c->commit->compiled;
 		s->inserts_into = c->run->inserts_into;
+		s->changes_old_rows = c->run->changes_old_rows;
 		s->work = c->run->work;
 		s->size = sqlite3_stmt_status(*out, SQLITE_STMTSTATUS_MEMUSED, 0);
 		s->is_heavy = length > MOST_LENGTH || worked_ms() - begun > MOST_QUICK_MS;

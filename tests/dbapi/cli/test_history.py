@@ -369,6 +369,17 @@ def test_history_lists_a_replace_with_many_parameter_sets(run, url, tasks):
     assert [line[2] for line in listed(run, url)] == ["120"]
 
 
+def test_history_lists_such_a_replace_if_it_was_compiled_before_the_foreign_key(run, url):
+    replace = "REPLACE INTO task VALUES (?, 'new')"
+    execute(url, TASKS[0], TASKS[-1])
+    with closing(dqlite_dbapi.connect(url, autocommit=True, foreign_keys=True)) as connection:
+        connection.executemany(replace, [[n] for n in range(3)])
+        execute(url, "CREATE TABLE note (task REFERENCES task ON DELETE CASCADE)")
+        execute(url, "INSERT INTO note SELECT id FROM task")
+        connection.executemany(replace, [[n] for n in range(120)])
+    assert [line[2] for line in listed(run, url)] == ["120"]
+
+
 def test_restore_warns_that_only_the_last_table_counts(run, orders):
     done = run("restore", orders, "--at", "now", "--table", "users", "--table", "orders")
     assert done.exit_code == exit_status.DONE
