@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from dqlite_dbapi import Client, connect
+from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.directory.file_names import TOKENS_FILE
 from tests.faults.replicas import replicas_agree
@@ -186,7 +187,7 @@ def test_a_leader_whose_disk_has_stalled_hands_over_and_no_commit_fails(start):
 
 
 def test_a_stalled_leader_hands_over_while_it_waits_to_renew_its_token(interposer, tmp_path):
-    """A member renews its token once it has a peer. A FIFO in place of the file holds that up."""
+    """A member tries to renew its token once it has a peer. A FIFO holds up one of the attempts."""
     options = {"launcher": interposer.launcher, **OPTIONS}
     with ExitStack() as stack:
         members = []
@@ -196,16 +197,20 @@ def test_a_stalled_leader_hands_over_while_it_waits_to_renew_its_token(interpose
             members.append(stack.enter_context(closing(member)))
             member.start()
         leader, *followers = members
-        tokens = tmp_path / "1" / TOKENS_FILE
-        os.mkfifo(tokens)
+        blocker = stack.enter_context(closing(connect(leader.address, MEMBERS_DATABASE)))
+        blocker.execute("BEGIN IMMEDIATE")  # so the first attempts fail
         client = stack.enter_context(Client([leader.address], timeout=60))
         for member in followers:
             client.add(member.id, member.address)
         db = stack.enter_context(closing(connect(leader.address, autocommit=True)))
         db.execute("CREATE TABLE t (a)")
 
+        # Only now, since a member also reads that file when it connects to a peer.
+        os.mkfifo(tmp_path / "fifo")
+        tokens = (tmp_path / "fifo").replace(tmp_path / "1" / TOKENS_FILE)
         with tokens.open("wb"), interposer("hanging log", leader.pid):
             tokens.unlink()
+            blocker.rollback()
             for _ in range(20):
                 db.execute(INSERT, [MB])
             wait_until(lambda: client.leader() != leader.address, 60)
