@@ -44,14 +44,14 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     first, *others = (_if_not_exists(sql) for (sql,) in rows)
     yield first
 
-    early = []
-    if _refers_to_itself(database, table):
-        yield "PRAGMA defer_foreign_keys = ON;"  # a row may refer to one of a later batch
-        # Until that one comes, SQLite looks for the children of each new row, which needs an index.
-        early = [sql for sql in others if sql.upper().startswith("CREATE INDEX")]
+    # A row may refer to one of a later batch. Until that one comes, SQLite looks for the children
+    # of each new row, which needs an index.
+    is_tree = _refers_to_itself(database, table)
+    early = [sql for sql in others if is_tree and sql.upper().startswith("CREATE INDEX")]
     yield from early
 
-    yield from _refusing_orphans(database, table, _inserts(database, table))
+    defers = is_tree or "DEFERRED" in first.upper()
+    yield from _refusing_orphans(database, table, _inserts(database, table), defers=defers)
     yield from _sequence(database, table)
     yield from (sql for sql in others if sql not in early)
 
@@ -61,13 +61,34 @@ def _refers_to_itself(database: sqlite3.Connection, table: str) -> bool:
     return bool(database.execute(query, [table, table]).fetchall())
 
 
+def _unchecked_children(database: sqlite3.Connection, table: str) -> Iterator[str]:
+    """Yield the tables that refer to `table`, and whose check fails because of a malformed key."""
+    children = database.execute(f"SELECT name FROM ({_children(table)})").fetchall()
+    for (child,) in children:
+        try:
+            database.execute(f"EXPLAIN PRAGMA foreign_key_check({quoted(child)})").fetchall()
+        except sqlite3.OperationalError:
+            yield child
+
+
+def _children(table: str) -> str:
+    """Return a query for the names of the tables that refer to `table`."""
+    return (
+        "SELECT DISTINCT m.name FROM main.sqlite_master AS m,"
+        " pragma_foreign_key_list(m.name, 'main') AS k"
+        f" WHERE m.type = 'table' AND k.\"table\" = {_literal(table)} COLLATE NOCASE"
+    )
+
+
 def _refusing_orphans(
-    database: sqlite3.Connection, table: str, inserts: Iterator[str]
+    database: sqlite3.Connection, table: str, inserts: Iterator[str], *, defers: bool
 ) -> Iterator[str]:
     """Yield `inserts` in a transaction that rolls back if SQLite overlooks a missing parent.
 
     SQLite only counts violations, so an old orphan that gets its parent back cancels a new one.
-    Other cases are left to SQLite, since a deferred key may get its parent later.
+    Other cases are left to SQLite, since a deferred key may get its parent later. So is a
+    transaction that has `defer_foreign_keys` on already, since its orphans may be new and counted.
+    With `defers`, the script turns that on, which also tells later scripts in its transaction.
     """
     query = 'SELECT DISTINCT "table" FROM pragma_foreign_key_list(?) ORDER BY 1'
     parents = " or ".join(repr(name) for (name,) in database.execute(query, [table]))
@@ -86,10 +107,9 @@ def _refusing_orphans(
         f"EXISTS (SELECT 1 FROM ({orphans}) AS live WHERE n > ifnull((SELECT n FROM {_ORPHANS}"
         " AS old WHERE old.id IS live.id AND old.fkid = live.fkid), 0))"
     )
+    unchecked = ", ".join(map(_literal, _unchecked_children(database, table)))
     waiting = (
-        "SELECT count(*) FROM (SELECT DISTINCT m.name FROM main.sqlite_master AS m,"
-        " pragma_foreign_key_list(m.name, 'main') AS k"
-        f" WHERE m.type = 'table' AND k.\"table\" = {name} COLLATE NOCASE) AS child"
+        f"SELECT count(*) FROM ({_children(table)} AND m.name NOT IN ({unchecked})) AS child"
         " CROSS JOIN pragma_foreign_key_check(child.name, 'main')"
         f" WHERE {is_enforced} AND parent = {name} COLLATE NOCASE"
     )
@@ -104,7 +124,9 @@ def _refusing_orphans(
     yield f"CREATE TABLE {_ORPHANS} (id, fkid, n, UNIQUE (id, fkid));"
     yield f"CREATE TABLE {_ADOPTION} (waiting NOT NULL, CONSTRAINT {failure} CHECK (waiting >= 0));"
     yield f"INSERT INTO {_ORPHANS} {orphans};"
-    yield f"INSERT INTO {_ADOPTION} {waiting};"
+    yield f"INSERT INTO {_ADOPTION} {waiting} AND NOT (SELECT * FROM pragma_defer_foreign_keys);"
+    if defers:
+        yield "PRAGMA defer_foreign_keys = ON;"
     yield from inserts
     yield (
         f"UPDATE OR ROLLBACK {_ADOPTION} SET waiting = -1"

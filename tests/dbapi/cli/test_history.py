@@ -318,6 +318,46 @@ def listed(run, url):
     return [each for each in cells if dqlite_dbapi.parse_options(url).database in each]
 
 
+def test_table_restore_refuses_a_new_orphan_with_a_deferred_key(run, url):
+    text = forum(run, url, deferred="DEFERRABLE INITIALLY DEFERRED")
+    execute(f"{url}?foreign_keys=false", "DELETE FROM user WHERE id = 2")
+    done = run("sql", f"{url}?foreign_keys=true", "--transaction", text=text)
+    assert "restored rows would have no parent in" in done.stderr
+    assert execute(url, "SELECT id FROM t") == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("deferred", "prefix"),
+    [("DEFERRABLE INITIALLY DEFERRED", ""), ("", "PRAGMA defer_foreign_keys = ON;")],
+)
+def test_joined_table_restores_may_put_children_first(run, url, deferred, prefix):
+    url += "?foreign_keys=true"
+    tables = ["reply", "post", "user"]
+    execute(
+        url,
+        "CREATE TABLE user (id INTEGER PRIMARY KEY)",
+        f"CREATE TABLE post (id INTEGER PRIMARY KEY REFERENCES user {deferred})",
+        f"CREATE TABLE reply (id INTEGER PRIMARY KEY REFERENCES post {deferred})",
+        *(f"INSERT INTO {table} VALUES (1)" for table in reversed(tables)),
+    )
+    scripts = [run("restore", url, "--at", "now", "--table", table).stdout for table in tables]
+    execute(url, *(f"DELETE FROM {table}" for table in tables))
+
+    incomplete = run("sql", url, "--transaction", text=prefix + "".join(scripts[:2]))
+    assert "FOREIGN KEY" in incomplete.stderr
+    done = run("sql", url, "--transaction", text=prefix + "".join(scripts))
+    assert execute(url, "SELECT * FROM reply, post, user") == [(1, 1, 1)], done.stderr
+
+
+def test_table_restore_works_beside_a_child_with_a_malformed_key(run, url):
+    execute(
+        url, "CREATE TABLE tag (name)", "CREATE TABLE mark (t REFERENCES t, tag REFERENCES tag)"
+    )
+    text = forum(run, url)
+    done = run("sql", f"{url}?foreign_keys=true", text=text)
+    assert execute(url, "SELECT count(*) FROM t") == [(3,)], done.stderr
+
+
 TASKS = [
     "CREATE TABLE task (id INTEGER PRIMARY KEY, title)",
     "CREATE TABLE counter AS SELECT 0 AS n",
