@@ -70,7 +70,7 @@ class OutcomeTracker(LeaderSession):
         self.supervisor: Supervisor | None = None  # set during a migration run
         #: Statements that may take any time while they run, unless the program has set `timeout`.
         self.long_kinds = _LONG_RUNNING
-        self.group_size = 1  #: statements in the request under way, if each may take `timeout`
+        self.is_in_group = False  #: the request has several statements, and each may take `timeout`
         self.on_progress: Listener | None = None  #: called once a second during a large COMMIT
         self.sent: Statement | None = None  # the statement in progress, unless it is a plain read
         self._progress: RequestProgress | None = None  # its progress, once it has turned out slow
@@ -158,13 +158,13 @@ class OutcomeTracker(LeaderSession):
         if self.sent is None or not self.session.runs_statement:
             return None
         deadline = self.attempts(math.inf).deadline
-        if self.group_size > 1:
-            deadline = min(deadline, self._started + self.group_size * self._timeout)
-        counts_running = self._is_long or self.group_size > 1
-        if not (counts_running or self.transaction.is_committing) or deadline <= time.monotonic():
+        may_advance = self._is_long or self.is_in_group or self.transaction.is_committing
+        if not may_advance or deadline <= time.monotonic():
             return None
 
-        progress = self._progress or RequestProgress(self.session, counts_running=counts_running)
+        progress = self._progress or RequestProgress(
+            self.session, counts_running=self._is_long, counts_starts=self.is_in_group
+        )
         self._progress = progress
         listener = self.on_progress if self.supervisor is None else self.supervisor.on_progress
         if is_overdue or progress.has_advanced or listener is not None:

@@ -28,10 +28,15 @@ Listener = Callable[[LargeCommit], object]
 class RequestProgress:
     """Tracks the progress of one request."""
 
-    def __init__(self, session: Session, *, counts_running: bool) -> None:
-        """`counts_running`: a statement that is still running counts as making progress."""
+    def __init__(self, session: Session, *, counts_running: bool, counts_starts: bool) -> None:
+        """Begin without any progress.
+
+        `counts_running`: a statement that is still running counts as making progress.
+        `counts_starts`: the start of each of the request's statements does.
+        """
         self._session = session
         self._counts_running = counts_running
+        self._counts_starts = counts_starts
         self._commits: tuple[LargeCommit, ...] = ()
         self._advanced_at = -math.inf  # monotonic
 
@@ -59,11 +64,12 @@ class RequestProgress:
         yield Open(address, timeout)
         yield from session.open(None, lists=False)
 
-        if self._counts_running:
-            running = (yield from membership.inspect(session)).statements
-            if any(each.session == number for each in running):
-                self._advanced_at = time.monotonic()
-                return None
+        if self._counts_running or self._counts_starts:
+            for statement in (yield from membership.inspect(session)).statements:
+                if statement.session == number:
+                    age = 0 if self._counts_running else statement.seconds
+                    self._advanced_at = time.monotonic() - age
+                    return None
 
         # Large COMMITs run one at a time, so progress of one counts for all that wait behind it.
         active = tuple((yield from commits.in_progress(session)))

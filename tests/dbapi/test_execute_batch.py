@@ -4,6 +4,7 @@ import asyncio
 import io
 import random
 import sqlite3
+import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -58,6 +59,7 @@ def inserts(*values):
 def test_batch_commits_by_a_request_or_a_block(db, stored, monkeypatch, count, is_known, is_block):
     if not is_known:
         monkeypatch.setattr(Session, "has_batch", False)
+        monkeypatch.setattr(Session, "has_batch_progress", False)
     sent = []
     db.set_trace_callback(sent.append)
     before = db.total_changes
@@ -133,6 +135,18 @@ def test_group_has_the_timeout_for_each_of_its_statements(db, connect, caplog):
         while "slow statement" not in caplog.text:
             assert len(batch.execute_batch([(SLOW, [steps])] * 100)) == 100
             steps *= 2
+
+
+@pytest.mark.slow
+def test_endless_statement_in_a_group_has_only_its_own_timeout(db, connect, stored):
+    batch = connect(timeout=1)
+    timeouts_of_all = time.monotonic() + MAX_BATCH_STATEMENTS
+    with pytest.raises(dqlite_dbapi.Timeout), batch.transaction():
+        batch.execute_batch([*inserts(*range(100, 225)), (SLOW, [1 << 62])])
+    assert time.monotonic() < timeouts_of_all
+
+    db.execute_batch(inserts(1))  # the write lock is free again
+    assert stored() == [1]
 
 
 def test_wait_for_the_lock_repeats_no_write_to_a_temporary_table(db, connect):
@@ -363,5 +377,6 @@ def test_request_block_and_file_agree(single, database, tmp_path, monkeypatch, s
             expected = on_file(file, writes)
             for each in (request, block, one_by_one):
                 monkeypatch.setattr(Session, "has_batch", each is not one_by_one)
+                monkeypatch.setattr(Session, "has_batch_progress", each is not one_by_one)
                 assert by_request(each, writes) == expected, writes
                 assert all_rows(each) == all_rows(file), writes

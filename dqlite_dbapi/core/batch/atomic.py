@@ -279,7 +279,7 @@ class _GroupRequest(BatchRequest):
         # A supervisor must see each statement, and so must `core.last_rowid_guard`.
         if executor.has_lost_writes and any(each.last_write_calls for each, _ in self._writes):
             return False
-        return executor.supervisor is None and executor.session.has_batch
+        return executor.supervisor is None and executor.session.has_batch_progress
 
     def _execute(self) -> Flow[None]:
         _raise_if_cancelled(self._executor)  # only now, since the encoding takes a while
@@ -288,10 +288,10 @@ class _GroupRequest(BatchRequest):
     def _send(self, _statement: Statement, _values: Sequence[object]) -> Flow[None]:
         self._trace()
         try:
-            self._executor.group_size = len(self._writes)
+            self._executor.is_in_group = True
             yield from self._exchange(self._executor.session, self._message)
         finally:
-            self._executor.group_size = 1
+            self._executor.is_in_group = False
 
     def _record_failure(self, progress: Progress) -> None:
         self._failed = self._start + progress.done

@@ -205,6 +205,9 @@ static int run_in_batch(struct connection *c, sqlite3_stmt *statement)
 	}
 
 	unsigned long long index = many->done;
+	if (index > 0 && !c->run->has_own_transaction) { /* the client's timeout counts for each statement */
+		show_next_statement(c, statement);
+	}
 	int rc = run_next(c, statement);
 	many->results[index].last_rowid = sqlite3_last_insert_rowid(c->db);
 	many->results[index].changed = sqlite3_changes64(c->db);
