@@ -6,6 +6,7 @@ import re
 import shlex
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -16,7 +17,9 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster
 from dqlite_node.cli import undo
 from dqlite_node.restore import commit_states
+from tests.support.reader import blocks
 
+CHANGELOG = Path(__file__).resolve().parents[3] / "CHANGELOG.md"
 PRODUCTS = """
 CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT UNIQUE, price DEFAULT 5, sold DEFAULT 0);
 INSERT INTO product (name) VALUES ('sofa'), ('bed'), ('desk');
@@ -163,6 +166,24 @@ class TestLeftRows:
 
         app.run("DELETE FROM dqlite_transactions WHERE fence IS NULL")  # as 0.6.0 records it
         assert "skipping product: already undone\n" in app.undo(at).stdout
+
+
+def test_changelog_finds_the_state_before_an_undone_mistake(app):
+    def run(*words):
+        return CliRunner().invoke(cli, [*words], catch_exceptions=False).stdout.splitlines()
+
+    app.run(PRODUCTS)
+    at = app.commit(RAISE)
+    app.run(f"{RAISE} WHERE id = 1")
+    app.undo(at)
+
+    (command,) = [each.code for each in blocks(CHANGELOG, "sh") if "'undo:*'" in each.code]
+    _heads, row = run(*shlex.split(command.replace("$URL", app.url))[1:])
+    before, table = row.split(",")
+    query = f"SELECT group_concat(price, ' ') AS prices FROM {table}"
+    old = run("restore", app.url, "--at", before, "--format", "csv", "--sql", query)
+    assert old == ["prices", "5 5 5"]
+    assert "skipping product: already undone in part" in app.undo(before).stdout
 
 
 @pytest.mark.parametrize(
