@@ -33,6 +33,7 @@ CREATE TRIGGER veto BEFORE DELETE ON t WHEN old.v = 7 BEGIN SELECT RAISE(ROLLBAC
 INSERT = "INSERT INTO t (v) VALUES (?)"
 SLOW = """WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < ?)
 INSERT INTO log SELECT max(i) FROM c"""
+SLOW_IN_ONE_STEP = "INSERT INTO log VALUES (length(replace(hex(randomblob(?)), '0', 'zero')))"
 
 
 @pytest.fixture
@@ -127,13 +128,14 @@ def test_lost_group_loses_the_whole_batch(db, stored, driver_connect, proxy, mis
 
 
 @pytest.mark.slow
-def test_group_has_the_timeout_for_each_of_its_statements(db, connect, caplog):
+@pytest.mark.parametrize("slow", [SLOW, SLOW_IN_ONE_STEP], ids=["many steps", "one step"])
+def test_group_has_the_timeout_for_each_of_its_statements(db, connect, caplog, slow):
     """Doubles the work until a group has outlasted `timeout`, as the slow query log shows."""
     batch = connect(timeout=1, slow_query=1.5)
     steps = 10_000
     with batch.transaction():
         while "slow statement" not in caplog.text:
-            assert len(batch.execute_batch([(SLOW, [steps])] * 100)) == 100
+            assert len(batch.execute_batch([(slow, [steps])] * 100)) == 100
             steps *= 2
 
 
