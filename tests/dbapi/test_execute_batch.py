@@ -33,7 +33,7 @@ CREATE TRIGGER veto BEFORE DELETE ON t WHEN old.v = 7 BEGIN SELECT RAISE(ROLLBAC
 INSERT = "INSERT INTO t (v) VALUES (?)"
 SLOW = """WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < ?)
 INSERT INTO log SELECT max(i) FROM c"""
-SLOW_IN_ONE_STEP = "INSERT INTO log VALUES (length(replace(hex(randomblob(?)), '0', 'zero')))"
+SLOW_IN_ONE_STEP = "INSERT INTO log VALUES (json_valid(hex(zeroblob(?))))"
 
 
 @pytest.fixture
