@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from typing import Any
@@ -14,6 +15,7 @@ from dqlite_dbapi.util.escaping import printable
 
 _MAX_STATEMENT = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
+_DEFERRED = re.compile(r"\bINITIALLY\s+DEFERRED\b", re.IGNORECASE)
 _OLD_ROWS = "temp.dqlite_old_rows"  #: one batch of them
 _COUNTS = "temp.dqlite_counts"  #: for each batch, how many rows were missing and restored
 _ORPHANS = "temp.dqlite_orphans"  #: the table's rows that had no parent before the script
@@ -50,7 +52,7 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     early = [sql for sql in others if is_tree and sql.upper().startswith("CREATE INDEX")]
     yield from early
 
-    defers = is_tree or "DEFERRED" in first.upper()
+    defers = is_tree or bool(_DEFERRED.search(first))
     yield from _refusing_orphans(database, table, _inserts(database, table), defers=defers)
     yield from _sequence(database, table)
     yield from (sql for sql in others if sql not in early)
@@ -97,11 +99,12 @@ def _refusing_orphans(
         return
 
     name = _literal(table)
-    is_enforced = "(SELECT foreign_keys FROM pragma_foreign_keys)"
+    # As the outer loop, this spares the check, which fails on a malformed key even if keys are off.
+    if_enforced = "(SELECT 1 FROM pragma_foreign_keys WHERE foreign_keys) CROSS JOIN"
     # In a table WITHOUT ROWID, all orphans have the rowid NULL, so they are counted.
     orphans = (
-        f"SELECT \"rowid\" AS id, fkid, count(*) AS n FROM pragma_foreign_key_check({name}, 'main')"
-        f" WHERE {is_enforced} GROUP BY 1, 2"
+        f'SELECT broken."rowid" AS id, fkid, count(*) AS n FROM {if_enforced}'
+        f" pragma_foreign_key_check({name}, 'main') AS broken GROUP BY 1, 2"
     )
     has_new_orphans = (
         f"EXISTS (SELECT 1 FROM ({orphans}) AS live WHERE n > ifnull((SELECT n FROM {_ORPHANS}"
@@ -109,9 +112,10 @@ def _refusing_orphans(
     )
     unchecked = ", ".join(map(_literal, _unchecked_children(database, table)))
     waiting = (
-        f"SELECT count(*) FROM ({_children(table)} AND m.name NOT IN ({unchecked})) AS child"
+        f"SELECT count(*) FROM {if_enforced}"
+        f" ({_children(table)} AND m.name NOT IN ({unchecked})) AS child"
         " CROSS JOIN pragma_foreign_key_check(child.name, 'main')"
-        f" WHERE {is_enforced} AND parent = {name} COLLATE NOCASE"
+        f" WHERE parent = {name} COLLATE NOCASE"
     )
     failure = quoted(
         f"FOREIGN KEY of {table!r}: restored rows would have no parent in {parents};"

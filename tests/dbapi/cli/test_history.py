@@ -358,6 +358,16 @@ def test_table_restore_works_beside_a_child_with_a_malformed_key(run, url):
     assert execute(url, "SELECT count(*) FROM t") == [(3,)], done.stderr
 
 
+def test_table_restore_accepts_a_malformed_key_if_foreign_keys_are_off(run, url):
+    url += "?foreign_keys=false"
+    tables = ["CREATE TABLE tag (name)", "CREATE TABLE t (tag REFERENCES tag (name))"]
+    execute(url, *tables, "INSERT INTO t VALUES ('red')")
+    text = run("restore", url, "--at", "now", "--table", "t").stdout
+    execute(url, "DELETE FROM t", "CREATE TABLE later (t REFERENCES t (tag))")
+    done = run("sql", url, text=text)
+    assert execute(url, "SELECT * FROM t") == [("red",)], done.stderr
+
+
 TASKS = [
     "CREATE TABLE task (id INTEGER PRIMARY KEY, title)",
     "CREATE TABLE counter AS SELECT 0 AS n",
