@@ -116,6 +116,7 @@ def signalled(fuzz: Fuzz, connection: Any, steps: Steps, delay: float) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # Ctrl-C just behind socket()
 @pytest.mark.filterwarnings("ignore:coroutine .* never awaited")  # or before an operation starts
+@pytest.mark.filterwarnings("ignore:Exception ignored.*WeakSet")  # or in a callback of Python's own
 def test_sync_connections_survive_interruptions(single: LocalCluster, table: str) -> None:
     fuzz = Fuzz("sync", table, single)
     start = time.monotonic()
