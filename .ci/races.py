@@ -16,6 +16,11 @@ from collections import Counter
 from pathlib import Path
 
 _ACCESS = re.compile(r"  (Previous )?(atomic )?(read|write) of size", re.I)
+#: libdqlite closes a descriptor before it removes it from epoll. That has no effect on a file that
+#: another thread has opened with the same number meanwhile.
+_REUSED_NUMBER = re.compile(
+    r"(?=.*#1 uv__platform_invalidate_fd [^\n]*\n +#2 uvAliveSegmentFinalize )(?=.*#0 open )", re.S
+)
 _FATAL = re.compile(r"DEADLYSIGNAL|CHECK failed|(ERROR|FATAL): ThreadSanitizer")
 
 
@@ -41,7 +46,7 @@ def main(folder: str) -> int:
         for report in re.findall(r"^WARNING: ThreadSanitizer.*?^SUMMARY.*?$", text, re.M | re.S):
             where = places(report)
             counts[where] += 1
-            if any("native/" in place for place in where):
+            if any("native/" in place for place in where) and not _REUSED_NUMBER.match(report):
                 ours.setdefault(where, report)
 
     print(*fatal, *ours.values(), sep="\n\n")
