@@ -39,4 +39,8 @@ void note_values(struct connection *c, unsigned long wanted, struct tuple_decode
 /* Run an EXEC_MANY request from its first statement on. Return SQLITE_DONE, or an error. */
 int run_many(struct connection *c, sqlite3_stmt *first);
 
+/* limits.c */
+/* From now on, the list of running statements has the text and age of `next`, instead of those of its request. */
+void show_next_statement(struct connection *c, sqlite3_stmt *next);
+
 #endif
