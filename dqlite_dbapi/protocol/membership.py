@@ -227,6 +227,19 @@ def databases(session: Session) -> Flow[dict[str, int]]:
     return {name: sizes[name] for name in sorted(sizes.keys() - hidden)}
 
 
+def committed_databases(leader: Session) -> Flow[dict[str, int]]:
+    """Return the leader's `databases`, once it has applied all that was acknowledged."""
+    try:
+        yield from _read(leader, "SELECT 1", age=_KNOWN_AGE)
+    except OperationalError as error:
+        if error.code != COPY_TOO_OLD:
+            raise
+        # A new leader applies its whole log before it runs a statement.
+        yield from leader.call(encode(Request.OPEN, MEMBERS_DATABASE, 0, ""), int(Response.DB))
+        yield from leader.query(encode(Request.QUERY_SQL, 0, "SELECT 1", ()))
+    return (yield from databases(leader))
+
+
 def _older_databases(session: Session) -> Flow[dict[str, int]]:
     ((listed,),) = yield from _read(session, _DATABASES)
     known = json.loads(listed)

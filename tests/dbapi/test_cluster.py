@@ -20,7 +20,7 @@ from dqlite_node import LocalCluster, Node
 from dqlite_node.local_cluster import reserve_port
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import failure, message, server, text
-from tests.support.leaders import no_handover_wait
+from tests.support.leaders import PATIENT, change_leader, no_handover_wait
 from tests.support.raw import RawClient
 from tests.support.waiting import wait_until
 
@@ -205,6 +205,23 @@ def test_client_reports_database_sizes_and_log_progress(cluster, client, databas
         connection.commit()
     assert client.inspect().entries > found.entries
     assert client.inspect(cluster.addresses[1]).entries > 0
+
+
+def test_new_leader_lists_what_its_predecessor_has_acknowledged(new_client, interposer):
+    """It applies the last commit only once an entry of its own is stored, which takes long here."""
+    with LocalCluster(3, launcher=interposer.launcher, **PATIENT) as cluster:
+        client = new_client(cluster.addresses, timeout=60)
+        with interposer("slow log", 100):
+            for name in ("first", "second"):
+                with closing(dqlite_dbapi.connect(cluster.addresses, name)) as connection:
+                    connection.execute("CREATE TABLE t (a)")
+                    connection.commit()
+                change_leader(cluster.addresses)
+                assert client.databases() == {name: 8192}
+
+                client.drop_database(name)
+                change_leader(cluster.addresses)
+                assert client.databases() == {}
 
 
 def test_sizes_of_many_databases_are_listed(cluster, client, database):
