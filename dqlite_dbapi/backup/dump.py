@@ -18,7 +18,7 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
     from_failure,
 )
-from dqlite_dbapi.protocol import membership, profile
+from dqlite_dbapi.protocol import membership, profile, read_index
 from dqlite_dbapi.protocol.effects import Flow, Limit, SideFlow, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_at
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
@@ -164,18 +164,21 @@ class Fetch:
         return (yield from self._from_newest())
 
     def _find_leader(self) -> Flow[tuple[Session, int, str]]:
-        """Return the leader; for a linearizable copy also its confirmed entry, or a warning."""
+        """Return the leader, its confirmed entry for a linearizable copy, and a warning or ""."""
         search = LeaderSearch(self.view, membership.greet, self.clock, self.random)
         if not self.is_linearizable:
             leader = yield from source_member.serving_leader(
                 lambda: search.find(self.clock() + self.left / 2, self.left), self.clock, self.left
             )
-            return leader, 0, ""
+            warning = yield from source_member.check_leader(leader, self.clock, self.left / 2)
+            return leader, 0, warning
 
         while True:
             try:
                 leader = yield from search.find(self.deadline, self.left)
-                entries = yield SideFlow(self._sources(self.left).read_index(leader.address))
+                entries = yield SideFlow(
+                    read_index.confirm(leader.address, self.database, self.clock, self.left / 2)
+                )
                 if not entries:
                     return leader, 0, _NO_READ_INDEX
                 return leader, entries, ""

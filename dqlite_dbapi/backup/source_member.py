@@ -9,15 +9,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from dqlite_dbapi.errors import (
-    COPY_TOO_OLD,
     Error,
     NotLeader,
     NotSupportedError,
     OperationalError,
     Timeout,
 )
-from dqlite_dbapi.protocol import membership, profile
-from dqlite_dbapi.protocol.effects import Flow, Open, Race, SideFlow, Sleep
+from dqlite_dbapi.protocol import membership, profile, read_index
+from dqlite_dbapi.protocol.effects import Flow, Race, SideFlow, Sleep
 from dqlite_dbapi.protocol.fan_out import FanOut
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet, greet_member
 from dqlite_dbapi.protocol.leader.search import RACE_WIDTH
@@ -25,8 +24,7 @@ from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.profile import CopyState, Profile, Trust, trust
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.time_format import format_time
-from dqlite_dbapi.wire.constants import Request, Role
-from dqlite_dbapi.wire.requests import encode
+from dqlite_dbapi.wire.constants import Role
 
 ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
 #: Databases up to this size in bytes are copied from the leader, which takes about a millisecond.
@@ -96,6 +94,23 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
     return text
 
 
+def check_leader(leader: Session, clock: Callable[[], float], timeout: float) -> Flow[str]:
+    """Let a leader apply all acknowledged commits; return a warning if it does not, else "".
+
+    That is no error, since the data of a cluster that cannot write has to be rescued too.
+    """
+    try:
+        yield from read_index.await_applied(leader, clock, timeout)
+    except NotSupportedError:  # another program hosts it
+        pass
+    except Error:
+        if not leader.is_connected or leader.is_unfinished:
+            raise
+        reason = f"no majority has confirmed the leader {leader.address}"
+        return f"{reason}, so the result may lack the newest writes"
+    return ""
+
+
 @dataclass(frozen=True)
 class Sources:
     """Queries the members about their copies of `database`, with `timeout` seconds per request."""
@@ -107,19 +122,10 @@ class Sources:
 
     def follower(self, leader: Session) -> Flow[Session | None]:
         """Return a follower with all that the leader has applied, or None to read the leader."""
-        deadline = self.clock() + self.timeout
-        while True:
-            try:
-                entries, size = yield from membership.applied(leader, self.database)
-                break
-            except NotSupportedError:  # another program hosts it
-                return None
-            except OperationalError as error:
-                if error.code != COPY_TOO_OLD:
-                    raise
-                if self.clock() >= deadline:
-                    return None
-            yield Sleep(_POLL_INTERVAL)
+        try:
+            entries, size = yield from membership.applied(leader, self.database)
+        except NotSupportedError:  # another program hosts it
+            return None
 
         leader_profile = yield from profile.read(leader)
         is_good_source = (
@@ -177,15 +183,17 @@ class Sources:
 
         def leader_index() -> Flow[int]:
             leader = yield from self._greet_peer(session, session.leader)
+            yield from read_index.await_applied(leader, self.clock, self.timeout)
             return (yield from membership.inspect(leader)).entries
 
         if not session.leader:
             return (yield from lag_warning(session, "the member knows no leader"))
 
         try:
-            if not (yield from membership.is_leader(session)):
-                entries = yield SideFlow(leader_index())
-                yield from self.catch_up(session, entries)
+            if (yield from membership.is_leader(session)):
+                return (yield from check_leader(session, self.clock, self.timeout))
+            entries = yield SideFlow(leader_index())
+            yield from self.catch_up(session, entries)
         except NotSupportedError:  # another program hosts one of them
             pass
         except Error as error:
@@ -195,19 +203,6 @@ class Sources:
             reason = error.message if is_behind else "the member's leader does not answer"
             return (yield from lag_warning(session, reason))
         return ""
-
-    def read_index(self, leader: str) -> Flow[int | None]:
-        """Let a majority confirm the leader, and return its last entry.
-
-        Returns None if the leader does not support linearizable reads.
-        """
-        session = Session(leader, self.clock, self.timeout)
-        yield Open(leader, self.timeout)
-        yield from session.open(self.database, lists=False)
-        if not session.has_read_index:
-            return None
-        yield from session.query(encode(Request.LINEARIZABLE_QUERY, 0, "SELECT 1", ()))
-        return (yield from membership.inspect(session)).entries
 
     def newest_first(self, errors: dict[str, Error]) -> Flow[list[str]]:
         """Return the members that answer, by how much they have applied.

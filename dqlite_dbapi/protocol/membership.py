@@ -227,19 +227,6 @@ def databases(session: Session) -> Flow[dict[str, int]]:
     return {name: sizes[name] for name in sorted(sizes.keys() - hidden)}
 
 
-def committed_databases(leader: Session) -> Flow[dict[str, int]]:
-    """Return the leader's `databases`, once it has applied all that was acknowledged."""
-    try:
-        yield from _read(leader, "SELECT 1", age=_KNOWN_AGE)
-    except OperationalError as error:
-        if error.code != COPY_TOO_OLD:
-            raise
-        # A new leader applies its whole log before it runs a statement.
-        yield from leader.call(encode(Request.OPEN, MEMBERS_DATABASE, 0, ""), int(Response.DB))
-        yield from leader.query(encode(Request.QUERY_SQL, 0, "SELECT 1", ()))
-    return (yield from databases(leader))
-
-
 def _older_databases(session: Session) -> Flow[dict[str, int]]:
     ((listed,),) = yield from _read(session, _DATABASES)
     known = json.loads(listed)
@@ -261,19 +248,27 @@ def size(session: Session, database: str) -> Flow[int]:
 
 
 def applied(session: Session, database: str) -> Flow[tuple[int, int]]:
-    """Number of log entries that the leader has applied, and size in bytes of a database there.
+    """Number of log entries that a member has applied, and size in bytes of a database there.
 
-    Everything that was acknowledged before this call is in these entries: a new leader answers with
-    `COPY_TOO_OLD` until it knows what was. Raises `NotSupportedError` as `inspect` does.
+    Raises `NotSupportedError` as `inspect` does.
     """
-    ((entries, size),) = yield from _read(session, _APPLIED, database, age=_KNOWN_AGE)
+    ((entries, size),) = yield from _read(session, _APPLIED, database)
     return entries, size or 0
 
 
 def has_applied(session: Session, entries: int) -> Flow[bool]:
     """Whether a member has applied so many entries of the log."""
+    return _is_current(session, _ANY_AGE, entries)
+
+
+def knows_age(session: Session) -> Flow[bool]:
+    """Whether a member knows how old its copies are. If a leader does, they are up to date."""
+    return _is_current(session, _KNOWN_AGE, 0)
+
+
+def _is_current(session: Session, age: int, entries: int) -> Flow[bool]:
     try:
-        yield from _read(session, "SELECT 1", entries=entries)
+        yield from _read(session, "SELECT 1", age=age, entries=entries)
     except OperationalError as error:
         if error.code != COPY_TOO_OLD:
             raise

@@ -121,6 +121,7 @@ def member_histories(
         kept.keep_only(each.address for each in members)
 
         leader = members[-1].address
+        lag_warning = client.check_leader(leader)
         try:
             min_entry = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
@@ -132,7 +133,7 @@ def member_histories(
             address: MemberHistory(
                 RemoteFiles(client, address, min_entry),
                 partial(_ids_at, client, leader),
-                [difference_warning(profiles[address].copy_state, address)],
+                [lag_warning, difference_warning(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
             )
             for address in best_first(profiles, leader)
@@ -157,6 +158,11 @@ class _RestoreClient(PeerClient):
         self._run(
             source_member.serving_leader(self._connect, time.monotonic, self._options.timeout)
         )
+
+    def check_leader(self, address: str) -> str:
+        timeout = self._options.timeout / 2
+        job = partial(source_member.check_leader, clock=time.monotonic, timeout=timeout)
+        return self._run(self._at(address, job))
 
     def _connect(self) -> Flow[Session]:
         return (yield from self._greet((yield from self._leader()), self._options.timeout))

@@ -1,0 +1,83 @@
+"""Dumps and restores from a new leader, which has yet to apply its predecessor's last commit."""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import Client, connect
+from dqlite_dbapi.backup.source_member import Sources
+from dqlite_dbapi.options import parse
+from dqlite_dbapi.snapshot import dump
+from dqlite_node import LocalCluster
+from dqlite_node.restore.restore import restore_file
+from tests.support.leaders import change_leader, wait_for_tokens
+
+pytestmark = pytest.mark.slow
+
+#: The ways to copy a database to a file.
+WAYS = ("dump", "dump of the leader", "dump of a follower", "restore")
+
+
+@pytest.fixture
+def three(interposer):
+    """A cluster whose leader stays for 15 s without a quorum."""
+    with LocalCluster(3, launcher=interposer.launcher, network_latency_ms=1000) as cluster:
+        wait_for_tokens(cluster.addresses)
+        write(cluster, "CREATE TABLE t (a)")
+        yield cluster
+
+
+def write(cluster, sql):
+    with closing(connect(cluster.addresses, "app", autocommit=True, timeout=60)) as connection:
+        connection.execute(sql)
+
+
+def copied_values(way, cluster, path, timeout):
+    leader = cluster.wait_leader()
+    options = parse([leader], database="app", timeout=timeout)
+    if way == "restore":
+        restore_file(options, "app", path, time.time())
+    else:
+        address = {"dump of the leader": leader, "dump of a follower": cluster.addresses[0]}.get(
+            way
+        )
+        dump(options, path, address=address, timeout=timeout)
+
+    with closing(sqlite3.connect(path)) as copy:
+        return [value for (value,) in copy.execute("SELECT a FROM t")]
+
+
+def test_copies_have_the_last_commit_of_the_previous_leader(
+    three, interposer, tmp_path, monkeypatch, caplog
+):
+    # A member that is named has only two seconds to catch up, which a busy machine may exceed.
+    monkeypatch.setattr("dqlite_dbapi.backup.dump.Sources", lambda *given: Sources(*given[:3], 30))
+    # The first member is the preferred source. It must not lead, or it would have all commits.
+    leaders = three.addresses[1:]
+    change_leader(leaders)
+    for way in WAYS:
+        write(three, f"INSERT INTO t VALUES ('{way}')")
+        with interposer("slow log", 500):
+            change_leader(leaders)
+            assert way in copied_values(way, three, tmp_path / way, 60)
+    assert "no majority" not in caplog.text
+
+
+def test_copies_warn_if_the_new_leader_cannot_commit(three, interposer, tmp_path, caplog):
+    at = three.leader_index()
+    old, new, away = (three.members[(at + each) % 3] for each in range(3))
+    away.kill()
+    write(three, "INSERT INTO t VALUES ('earlier')")
+    write(three, "INSERT INTO t VALUES ('last')")
+
+    # The old leader votes, but stores no entry.
+    with interposer("hanging log", old.pid), Client([old.address, new.address]) as client:
+        client.transfer(new.id)
+        for way in ("dump", "dump of the leader", "restore"):
+            caplog.clear()
+            assert "earlier" in copied_values(way, three, tmp_path / way, 5)
+            assert f"no majority has confirmed the leader {new.address}" in caplog.text
