@@ -217,6 +217,7 @@ class Objects:
         self._unwrapped = open_store(location, timeout, may_wait)
         self.store = wrap(self._unwrapped)
         self._branches: dict[str, Objects] = {}
+        self._prefix = ""  # its folder in the archive that the user has named
 
     def location_of(self, branch: str) -> str:
         """Return what names one of its branches on a command line."""
@@ -226,9 +227,9 @@ class Objects:
         """Open one of its branches."""
         if name != MAIN and name not in self._branches:
             location = self.location_of(name)
-            self._branches[name] = Objects(
-                location, self.key_file, self._timeout, self._wrap, self._may_wait
-            )
+            branch = Objects(location, self.key_file, self._timeout, self._wrap, self._may_wait)
+            branch._prefix = f"{name}/"
+            self._branches[name] = branch
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
@@ -245,7 +246,7 @@ class Objects:
         Raises FileDamaged if it fails its checksum.
         """
         stored = self.store.read(name)
-        return None if stored is None else self.codec.decode(name, stored)
+        return None if stored is None else self.codec.decode(name, stored, self._prefix)
 
     def get(self, name: str) -> bytes:
         """Return an object. Raises FileDamaged if it is missing, or fails its checksum."""

@@ -103,6 +103,15 @@ def test_abandoned_side_is_refused_if_the_time_of_the_forks_end_is_damaged(archi
     assert commits(folder / "branch-0", [45]) == [40]
 
 
+def test_damage_is_named_with_its_branch(archive, folder):
+    """The main line has an intact object of the same name."""
+    assign(archive, 2, "branch-1")
+    name = segment_name(1, 2)
+    (folder / "branch-1" / name).write_bytes(b"damage")
+    with pytest.raises(ArchiveError, match=f"^branch-1/{name} is damaged"):
+        Archive(str(folder)).check()
+
+
 def test_history_lists_the_chosen_side_and_names_the_others(archive, caplog):
     assign(archive, 2, "branch-1")
     take_over(archive)

@@ -84,29 +84,30 @@ class Codec:
         encrypted: bytes = self._cipher.encrypt(nonce, b"".join(packed), name.encode())
         return _ENCRYPTED + nonce + encrypted
 
-    def decode(self, name: str, stored: bytes) -> bytes:
-        """Return the content.
+    def decode(self, name: str, stored: bytes, prefix: str = "") -> bytes:
+        """Return the content. `prefix`: the folders that errors put before `name`.
 
         Raises FileDamaged if it fails its checksum, and WrongKey if it needs another key, or none.
         """
+        path = prefix + name
         kind = stored[: len(_PLAIN)]
         rest = memoryview(stored)[len(_PLAIN) :]  # it may be large
         if kind == _PLAIN and self._cipher is not None:  # anybody could have written it
-            raise WrongKey(f"{name} is not encrypted; with a key, all of an archive has to be")
+            raise WrongKey(f"{path} is not encrypted; with a key, all of an archive has to be")
         if kind == _PLAIN and hashlib.sha256(rest[:-_SUM]).digest() == rest[-_SUM:]:
             return inflate(rest[:-_SUM])
 
         if kind != _ENCRYPTED or len(rest) < _NONCE:
-            raise FileDamaged(f"{name} is damaged")
+            raise FileDamaged(f"{path} is damaged")
         if self._cipher is None:
-            raise WrongKey(f"{name} is encrypted", hint="name the file with its key")
+            raise WrongKey(f"{path} is encrypted", hint="name the file with its key")
 
         from cryptography.exceptions import InvalidTag
 
         try:
             packed = self._cipher.decrypt(rest[:_NONCE], rest[_NONCE:], name.encode())
         except InvalidTag:
-            raise WrongKey(f"{name} is damaged, or was encrypted with another key") from None
+            raise WrongKey(f"{path} is damaged, or was encrypted with another key") from None
         return inflate(packed)
 
 
