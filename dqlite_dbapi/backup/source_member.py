@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from dqlite_dbapi.errors import (
+    ConnectionLost,
     Error,
     NotLeader,
     NotSupportedError,
@@ -97,14 +98,15 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
 def check_leader(leader: Session, clock: Callable[[], float], timeout: float) -> Flow[str]:
     """Let a leader apply all acknowledged commits; return a warning if it does not, else "".
 
-    That is no error, since the data of a cluster that cannot write has to be rescued too.
+    That is no error, since the data of a cluster that cannot write has to be rescued too. Raises
+    `ConnectionLost` if the leader has ended or was replaced, so that its successor can be asked.
     """
     try:
         yield from read_index.await_applied(leader, clock, timeout)
     except NotSupportedError:  # another program hosts it
         pass
-    except Error:
-        if not leader.is_connected or leader.is_unfinished:
+    except Error as error:
+        if isinstance(error, ConnectionLost) or not leader.is_connected or leader.is_unfinished:
             raise
         reason = f"no majority has confirmed the leader {leader.address}"
         return f"{reason}, so the result may lack the newest writes"

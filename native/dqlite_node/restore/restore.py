@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi import Client, ConnectionLost, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup import source_member
 from dqlite_dbapi.backup.snapshot import staging_sink
 from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, best_first, difference_warning
@@ -116,16 +116,20 @@ def member_histories(
     """Open the histories of a running cluster's voters and standbys; see `open_histories`."""
     with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
         client.wait_for_serving_leader()
+        checked, lag_warning = client.check_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
-        members.sort(key=lambda each: each.is_leader)
+        members.sort(key=lambda each: (each.address == checked, each.is_leader))
         kept.keep_only(each.address for each in members)
 
         leader = members[-1].address
-        lag_warning = client.check_leader(leader)
         try:
             min_entry = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             min_entry = 0
+            lag_warning = (
+                f"the leader {leader} is a plain libdqlite member, and does not tell where its log"
+                " ends, so the result may lack the newest writes"
+            )
 
         profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
         profiles[leader] = profile = client.profile(leader)
@@ -159,10 +163,15 @@ class _RestoreClient(PeerClient):
             source_member.serving_leader(self._connect, time.monotonic, self._options.timeout)
         )
 
-    def check_leader(self, address: str) -> str:
-        timeout = self._options.timeout / 2
-        job = partial(source_member.check_leader, clock=time.monotonic, timeout=timeout)
-        return self._run(self._at(address, job))
+    def check_leader(self) -> tuple[str, str]:
+        """Return the leader's address, and the warning of `source_member.check_leader`."""
+
+        def check(leader: Session) -> Flow[tuple[str, str]]:
+            timeout = self._options.timeout / 2
+            warning = yield from source_member.check_leader(leader, time.monotonic, timeout)
+            return leader.leader, warning
+
+        return self._run(self._at_leader(check, retry_on=ConnectionLost))
 
     def _connect(self) -> Flow[Session]:
         return (yield from self._greet((yield from self._leader()), self._options.timeout))

@@ -11,10 +11,12 @@ import pytest
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.backup.source_member import Sources
 from dqlite_dbapi.options import parse
+from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
 from dqlite_node.restore.restore import restore_file
-from tests.support.leaders import change_leader, wait_for_tokens
+from tests.support.leaders import change_leader, wait_for_tokens, wait_until_level
+from tests.support.plain import beside_plain
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +67,34 @@ def test_copies_have_the_last_commit_of_the_previous_leader(
             change_leader(leaders)
             assert way in copied_values(way, three, tmp_path / way, 60)
     assert "no majority" not in caplog.text
+
+
+@pytest.mark.parametrize("way", ["dump", "restore"])
+def test_copies_ask_the_successor_of_a_replaced_leader(way, three, tmp_path, monkeypatch, caplog):
+    asked = []
+
+    def replace_first_leader(leader):
+        asked.append(leader.address)
+        if len(asked) == 1:
+            change_leader(three.addresses)
+        yield from ()
+        return False
+
+    write(three, "INSERT INTO t VALUES ('last')")
+    monkeypatch.setattr(membership, "knows_age", replace_first_leader)
+    assert copied_values(way, three, tmp_path / way, 60) == ["last"]
+    assert asked[0] != asked[-1] == three.wait_leader()
+    assert "no majority" not in caplog.text
+
+
+def test_restore_warns_while_a_plain_member_leads(tmp_path, caplog):
+    with beside_plain(3) as cluster, Client(cluster.addresses) as client:
+        write(cluster, "CREATE TABLE t AS SELECT 'earlier' AS a")
+        wait_until_level(cluster.addresses[:2])
+        plain = cluster.members[-1]
+        client.transfer(plain.id)
+        assert copied_values("restore", cluster, tmp_path / "restored", 60) == ["earlier"]
+    assert f"the leader {plain.address} is a plain libdqlite member" in caplog.text
 
 
 def test_copies_warn_if_the_new_leader_cannot_commit(three, interposer, tmp_path, caplog):
