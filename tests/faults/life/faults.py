@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 
@@ -169,6 +170,9 @@ class FlipInArchive(_Damaging):
     name = "flip in archive"
 
     def inflict(self) -> str:
+        # The leader may notice the damage, and begin a new base, before this fault has settled.
+        self._open_gap = self._checked.at, math.inf
+        self.causes.gaps.append(self._open_gap)
         self._damage = self.damage_one(self.site.store.folder)
         self.transfer()
         return f"{self.name}: {self._damage}"
@@ -176,6 +180,7 @@ class FlipInArchive(_Damaging):
     def settle(self) -> None:
         super().settle()
         self.allow_gap()  # until there is a new base
+        self.causes.gaps.remove(self._open_gap)
 
     def repair(self) -> None:
         self._damage.undo()
