@@ -35,6 +35,7 @@ class Peers:
         self._member_list = members
         self._settings = settings
         self._directory = directory
+        self.running_id = 0  #: the member's id once it runs; its file may be damaged from then on
         self._awaited = (-1, 0.0)  # the entry after which `read` waits, and until when (monotonic)
         self.forget_log()
 
@@ -56,7 +57,7 @@ class Peers:
         """Return the cluster's origin, if it was restored or recovered."""
         try:
             return read_origin(self._directory, self._own_id())
-        except NodeStartError:  # as in `_own_id`
+        except NodeStartError:  # the file was damaged after the member had read it
             values = self._client().profile(self._settings.address).origin
             return Origin.of(values) if values else None
 
@@ -185,10 +186,9 @@ class Peers:
         return last, transactions
 
     def _own_id(self) -> int:
-        try:
-            identity = read_identity(self._directory)
-        except NodeStartError:  # the file was damaged after the member had read it
-            return self._client().inspect(self._settings.address).id
+        if self.running_id:
+            return self.running_id
+        identity = read_identity(self._directory)
         return identity.id if identity else 0
 
     def _members(self) -> list[NodeInfo]:

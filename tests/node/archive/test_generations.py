@@ -71,9 +71,13 @@ def test_restored_member_archives_its_writes_even_if_it_stops_at_once(make_node,
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("name", ["origin.yaml", "info.yaml"])
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [("origin.yaml", "\0"), ("info.yaml", "\0"), ("info.yaml", "ID: 7\nAddress: {}\nRole: 0\n")],
+    ids=["origin.yaml", "info.yaml", "another id"],
+)
 def test_archiving_continues_if_a_metadata_file_is_damaged_after_the_start(
-    make_node, folder, tmp_path, eventually, name
+    make_node, folder, tmp_path, eventually, name, content
 ):
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
@@ -84,7 +88,7 @@ def test_archiving_continues_if_a_metadata_file_is_damaged_after_the_start(
         new.wait_ready()
         insert([new.address], 3)
         founder = new.id
-        (new.data_dir / name).write_bytes(b"\0")
+        (new.data_dir / name).write_text(content.format(new.address))
         folder.unlink()
         (tmp_path / "away").rename(folder)
         eventually(lambda: last_number(folder, tmp_path / "then") == 3)
