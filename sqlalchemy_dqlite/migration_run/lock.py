@@ -2,8 +2,8 @@
 
 A run holds a named lock, which the leader keeps across commits for as long as the connection lives.
 
-Some members have no named locks, and earlier releases of this package do not ask for one. These
-rely on two other mechanisms, so every run uses those as well. Each transaction takes the
+Plain libdqlite members have no named locks. A run on such a leader relies on two other
+mechanisms, and the leader can change, so every run uses those too. Each transaction takes the
 write lock at once. And each commit before the end of the run stores a lease: the row of the table
 `dqlite_migration_lock`, which others respect until it expires. The next transaction fails if
 another run has taken over, so a run that was only slow cannot continue beside its successor.

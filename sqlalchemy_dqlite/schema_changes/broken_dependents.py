@@ -160,7 +160,7 @@ class Dependents:
         try:
             return self._run(statement)
         except Error as error:
-            # The driver itself refuses some statements that would harm an older member.
+            # The driver itself refuses some statements that would harm a plain member.
             if not (is_refusal(error) or isinstance(error, NotSupportedError | ProgrammingError)):
                 raise
             raise _BrokenError(error.message) from None

@@ -93,8 +93,8 @@ def apply_convention(
 ) -> dict[str, str]:
     """Name the constraints that have no name. `key_of` returns the primary key of a table.
 
-    Earlier releases stored default names implicitly. For each of those, return the name that the
-    convention would have given instead.
+    A stored definition may have default names that are only implicit. For each of those, return the
+    name that the convention would have given instead.
     """
     stored = {}
     for clause, column in list(table.clauses(*_PREFIXES)):

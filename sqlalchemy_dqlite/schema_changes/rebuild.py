@@ -50,7 +50,7 @@ def rebuild(
     _rename(catalog, temporary, name)
     for sql in [*(index.sql for index in indexes), *(trigger.sql for trigger in triggers)]:
         catalog.create(sql)
-    if has_statistics:  # else members of 0.2.0 take samples, and those of other programs do nothing
+    if has_statistics:  # the statistics were dropped with the old table
         catalog.execute(f"ANALYZE {catalog.qualified(name)}")
 
 
