@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -33,7 +32,7 @@ def refusal(call, *arguments):
 
 def listed(address):
     with RawClient(address) as client:
-        return json.loads(client.read_copy("", "SELECT dqlite_databases()")[0][0])
+        return client.databases()
 
 
 def is_freed(address, database):

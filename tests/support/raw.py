@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from typing import Any
 
@@ -111,6 +112,15 @@ class RawClient:
         found: list[Any] = []
         assert not self.read_part(found)
         return found
+
+    def databases(self) -> list[str]:
+        """Return the names of the member's databases, oldest first."""
+        names: list[str] = []
+        last = 0
+        while part := json.loads(self.read_copy("", "SELECT dqlite_sizes(?)", last)[0][0]):
+            names += [name for _, _, name in part]
+            last = part[-1][0]
+        return names
 
     def read_part(self, found: list[Any]) -> bool:
         """Append the rows of the next part to `found`; whether another one follows."""

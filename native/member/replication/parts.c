@@ -279,8 +279,7 @@ bool __wrap_progressGetRecentRecv(const struct raft *r, unsigned i)
 		follower_at(i)->has_gap = true;
 		return false;
 	}
-	/* An empty member of an earlier release knows nobody to copy from. */
-	if (is_heard && copies_files(i) && (takes_parts || progressNextIndex((struct raft *)r, i) > 1)) {
+	if (is_heard && copies_files(i)) {
 		follower_at(i)->has_gap = tells = true;
 		return false;
 	}

@@ -7,7 +7,7 @@
 
 #include <limits.h>
 
-enum { MOST_NAMES = 1 << 20, PART = 32 << 10 }; /* bytes, of a list of all databases, and of one of some */
+enum { MAX_LENGTH = 1 << 20, PART = 32 << 10 }; /* bytes, of any value, and of a list of some databases */
 
 static sqlite3 *about, *for_files;
 
@@ -39,26 +39,6 @@ static struct list begin_list(sqlite3_context *context)
 	struct list list = { caller_of(context), sqlite3_str_new(NULL) };
 	sqlite3_str_appendchar(list.out, 1, '[');
 	return list;
-}
-
-static bool append_name(const char *name, long long number, void *list)
-{
-	(void)number;
-	struct list *l = list;
-	if (may_read(l->caller, name)) {
-		sqlite3_str_appendchar(l->out, 1, ',');
-		append_json(l->out, name);
-	}
-	return false;
-}
-
-/* dqlite_databases(): a JSON array of the names. */
-static void list_databases(sqlite3_context *context, int count, sqlite3_value **values)
-{
-	(void)count, (void)values;
-	struct list list = begin_list(context);
-	each_database(0, append_name, &list);
-	return_array(context, list.out);
 }
 
 static bool append_size(const char *name, long long number, void *list)
@@ -178,7 +158,6 @@ static const struct {
 	{ "dqlite_checksums", 2, list_checksums },
 	{ "dqlite_commits", 0, list_commits },
 	{ "dqlite_concurrent", 0, describe_concurrent },
-	{ "dqlite_databases", 0, list_databases },
 	{ "dqlite_disconnect", 1, disconnect },
 	{ "dqlite_files", 0, list_files },
 	{ "dqlite_id", 0, id },
@@ -212,7 +191,7 @@ static sqlite3 *open_with(sqlite3 **db, bool has_only_files)
 			sqlite3_close(*db);
 			return *db = NULL;
 		}
-		sqlite3_limit(*db, SQLITE_LIMIT_LENGTH, MOST_NAMES);
+		sqlite3_limit(*db, SQLITE_LIMIT_LENGTH, MAX_LENGTH);
 	}
 	return *db;
 }

@@ -210,7 +210,7 @@ def test_listings_hide_forbidden_databases(secured, connect):
     other.acquire_lock(OTHER)
     other.execute("UPDATE kept SET x = 8")
     about = (
-        "SELECT dqlite_databases(), dqlite_sizes(0), dqlite_writers(),"
+        "SELECT dqlite_sizes(0), dqlite_writers(),"
         f" dqlite_writers('{OTHER}'), iif(dqlite_size('{OTHER}'), '{OTHER}', '')"
     )
     with secured.raw("reader") as wide, secured.raw("shop-writer", database=OWN) as narrow:
