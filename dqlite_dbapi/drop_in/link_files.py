@@ -16,7 +16,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +24,7 @@ from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.options.declaration import PATH_OPTIONS
+from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.util.log_once import warn_once
 from dqlite_dbapi.util.redaction import shown_url
@@ -196,11 +196,5 @@ def _write(file: Path, url: str) -> None:
     if len(content) % _MIN_PAGE_SIZE == 0:
         content += b"\n"
 
-    new = file.with_name(f".{file.name}.{os.getpid()}.{threading.get_ident()}")
     mode = 0o666 if shown_url(url) == url else 0o600  # only its owner may read a password
-    new.unlink(missing_ok=True)  # one that a crash has left would keep its mode
-    with open(new, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as written:
-        written.write(content)
-        written.flush()
-        os.fsync(written.fileno())  # after a power cut, an empty file would be a new database
-    new.replace(file)
+    write_file(file, content, is_shared=True, mode=mode)

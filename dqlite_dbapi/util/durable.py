@@ -51,8 +51,8 @@ def make_folder(path: Path, mode: int = 0o777) -> None:
         sync(each.parent)
 
 
-def write_file(path: Path, content: bytes, *, is_shared: bool = False) -> None:
-    """Replace a small file (mode 0600) in one step.
+def write_file(path: Path, content: bytes, *, is_shared: bool = False, mode: int = 0o600) -> None:
+    """Replace a small file in one step. The new file has `mode`, less the umask.
 
     `is_shared`: others may write it at the same time. A kill may then leave a hidden file behind;
     otherwise it leaves `NAME.new`, which the next call uses again.
@@ -60,7 +60,7 @@ def write_file(path: Path, content: bytes, *, is_shared: bool = False) -> None:
     name = f".{path.name}.{os.urandom(8).hex()}" if is_shared else f"{path.name}.new"
     new = path.with_name(name)
     try:
-        with open(new, "wb", opener=_open_private) as file:
+        with open(new, "wb", opener=lambda path, flags: os.open(path, flags, mode)) as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
@@ -83,7 +83,3 @@ def clear_flag(path: Path) -> None:
     sync(path.parent)
     path.unlink(missing_ok=True)
     sync(path.parent)
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

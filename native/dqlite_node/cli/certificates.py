@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
-import os
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from dqlite_dbapi.cli.help_text import argument, examples, option
+from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.rights import ROLES
@@ -239,15 +239,8 @@ def _write(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
-    for path, content in ((pair.key, private), (pair.cert, certificate.public_bytes(pem))):
-        temporary = path.with_name(f".{path.name}.new")
-        temporary.unlink(missing_ok=True)
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with open(descriptor, "wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(path)
+    write_file(pair.key, private, is_shared=True)
+    write_file(pair.cert, certificate.public_bytes(pem), is_shared=True)
 
 
 @click.command(

@@ -25,6 +25,13 @@ def test_write_syncs_the_file_and_its_folder(tmp_path, monkeypatch, write):
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+def test_written_file_has_the_given_mode_and_not_that_of_the_old_file(tmp_path):
+    path = tmp_path / "file"
+    write_file(path, b"old")
+    write_file(path, b"new", mode=0o400)
+    assert (path.read_bytes(), stat.S_IMODE(path.stat().st_mode)) == (b"new", 0o400)
+
+
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_failed_write_leaves_no_temporary_file(tmp_path, is_shared):
     (tmp_path / "file").mkdir()
