@@ -78,7 +78,10 @@ def csv_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 encoding_option = option(
-    "--encoding", metavar="NAME", show_default="UTF-8", help="Encoding of the file, such as cp1252."
+    "--encoding",
+    metavar="NAME",
+    show_default="UTF-8",
+    help="Encoding of the file, such as cp1252 or utf-16.",
 )
 _CSV_ONLY = ("table", "skip", "separator", "types", "null", "decimal_comma", "no_quotes",
              "no_resume", "pad")  # fmt: skip

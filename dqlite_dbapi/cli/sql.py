@@ -55,7 +55,10 @@ class _SqlCommand(UrlCommand):
     help="Output format of the rows. `spreadsheet` is CSV in which no text can run as a formula.",
 )
 @option(
-    "--encoding", metavar="NAME", show_default="UTF-8", help="Encoding of stdin, such as cp1252."
+    "--encoding",
+    metavar="NAME",
+    show_default="UTF-8",
+    help="Encoding of stdin, such as cp1252 or utf-16.",
 )
 @click.option("--transaction", is_flag=True, help="Run all statements in one transaction.")
 @click.option("-v", "--verbose", is_flag=True, help="Print the number of changed rows to stderr.")

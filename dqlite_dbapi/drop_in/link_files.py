@@ -152,7 +152,7 @@ def read_link(file: Path) -> str | None:
         size = file.stat().st_size if file.is_file() else 0
         if not 0 < size < _MAX_SIZE or size % _MIN_PAGE_SIZE == 0:
             return None
-        content = file.read_text(encoding="utf-8").removeprefix(_HEADER).strip()
+        content = file.read_text(encoding="utf-8-sig").removeprefix(_HEADER).strip()
     except (OSError, ValueError):
         return None
 

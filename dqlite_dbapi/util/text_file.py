@@ -1,4 +1,7 @@
-"""Reads text files in the encoding of their byte order mark, or in UTF-8 without one."""
+"""Reads text as UTF-8, with or without its byte-order mark, or in the encoding that the user names.
+
+A file's first bytes never choose the encoding. They only let an error say what the file is.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,19 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO, TextIO
+from typing import Any, TextIO
 
 from dqlite_dbapi.errors import DataError, InterfaceError
 
-#: Byte-order marks. That of UTF-32 begins with that of UTF-16, so it comes first.
-_BOMS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
+#: The encodings that byte-order marks name. The mark of UTF-32 begins with that of UTF-16.
+_MARKS = {
+    "utf-8": (b"\xef\xbb\xbf",),
+    "utf-32": (b"\xff\xfe\0\0", b"\0\0\xfe\xff"),
+    "utf-16": (b"\xff\xfe", b"\xfe\xff"),
 }
 _DATABASE = b"SQLite format 3\0"
-#: The beginnings of files that are no text: what they are, and what to do with them.
-_SIGNATURES = {
+#: For the error about a file that could not be read: what it is, and what to do with it.
+_OTHER_FILES = {
     _DATABASE: ("a SQLite file", "use restore"),
     b"\x1f\x8b": ("compressed", "decompress it first, with gunzip"),
     b"BZh": ("compressed", "decompress it first, with bunzip2"),
@@ -41,7 +42,8 @@ _SIGNATURES = {
 _JSON = re.compile(r'(?:\[\s*)*\{\s*"[^"\n]*"\s*:|\[\s*?(?:[\n"\[\]]|-?[0-9.]+\s*,)')
 #: The same for texts that are neither SQL nor CSV, by their first lines.
 _OTHER_TEXTS = {
-    r"(?i:<!doctype html|<html)": ("a web page", "export the data as CSV"),
+    r"(?i:<!doctype|<html)": ("a web page", "check the download, or export the data as CSV"),
+    r"%PDF-": _OTHER_FILES[b"%PDF-"],
     r"<\?xml|<(\w+)[^<>]*>\s*<\w": ("XML", "convert it to CSV first"),
     r"\+-[-+]+\r?\n\||(?!--|/\*|#)[^\n|]*\|.*\n[ :|]*---+[ :]*[|+][-+|: ]*\r?\n": (
         "a table drawn with lines, as in Markdown",
@@ -50,8 +52,8 @@ _OTHER_TEXTS = {
 }
 _HEAD_SIZE = 1 << 16
 _HINT = (
-    "name its encoding, such as encoding='cp1252' (Windows in Western Europe), encoding='cp932'"
-    " (Japan) or encoding='utf-16-le'"
+    "save it as UTF-8, or name its encoding, such as encoding='cp1252' (Windows in Western Europe),"
+    " encoding='cp932' (Japan) or encoding='utf-16-le'"
 )
 
 
@@ -62,35 +64,17 @@ def require_database(path: Path) -> None:
     if not head or head.startswith(_DATABASE):
         return
 
-    for prefix, (kind, hint) in _SIGNATURES.items():
-        if head.startswith(prefix):
-            raise DataError(f"{path} is {kind}, not a SQLite file", hint=hint)
-
-    is_text = head.startswith(tuple(_BOMS)) or b"\0" not in head
-    if is_text:
+    _refuse_other_files(head, str(path), "a SQLite file")
+    if marked_encoding(head) or b"\0" not in head:
         hint = "use load for SQL scripts and CSV files"
     else:
         hint = "decrypt it first, if it is encrypted"
     raise DataError(f"{path} is not a SQLite file", hint=hint)
 
 
-def encoding_of(head: bytes, name: str, wanted: str | None = None) -> str:
-    """Return the encoding of a text that begins with `head`: its BOM's, else `wanted` or UTF-8.
-
-    Raises `DataError` if it is not text, or is UTF-16 without a BOM. The message calls it `name`.
-    """
-    for bom, encoding in _BOMS.items():
-        if head.startswith(bom):
-            return encoding
-    if wanted is not None:
-        return wanted
-
-    for prefix, (kind, hint) in _SIGNATURES.items():
-        if head.startswith(prefix):
-            raise DataError(f"{name} is {kind}", hint=hint)
-    if head.count(0) > len(head) / 8:
-        raise DataError(f"{name} contains many NUL bytes, so it is not in UTF-8", hint=_HINT)
-    return "utf-8"
+def marked_encoding(head: bytes) -> str | None:
+    """Return the encoding whose byte-order mark begins `head`, if any, for an error to name."""
+    return next((name for name, marks in _MARKS.items() if head.startswith(marks)), None)
 
 
 def refuse_other_kinds(text: str, name: str) -> None:
@@ -120,63 +104,77 @@ def _kind_of_json(head: str) -> str | None:
 
 @contextmanager
 def opened_text(path: str | os.PathLike[str], encoding: str | None = None) -> Iterator[TextIO]:
-    """Open a text file; without `encoding`, detect it from the first bytes.
+    """Open a text file in `encoding`, by default UTF-8, and skip its byte-order mark.
 
-    Line ends stay as they are, since some belong to values. Within the block, `DataError` names the
-    first line that is not in this encoding.
+    Line ends stay as they are, since some belong to values. Raises `DataError`, also within the
+    block, if the file is not text in this encoding, and `InterfaceError` for an unknown encoding.
     """
-    with io.BufferedReader(io.FileIO(path), _HEAD_SIZE) as file:
-        head = file.peek()  # a pipe can be read only once
-        chosen = encoding_of(head, str(path), encoding)
-        try:
-            text = io.TextIOWrapper(file, chosen, newline=None if _has_cr_endings(head) else "")
-        except LookupError:
-            raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
-
-        try:
-            yield text
-        except UnicodeError as error:
-            raise _decode_error(str(path), chosen, _bad_line(file, chosen), error) from error
+    with (
+        io.BufferedReader(io.FileIO(path), _HEAD_SIZE) as file,
+        _as_text(file, str(path), encoding) as text,
+    ):
+        yield text
 
 
 def decoded(data: bytes, name: str, encoding: str | None = None) -> str:
     """Decode a whole text, as `opened_text` does. `name` stands for it in messages."""
-    chosen = encoding_of(data[:_HEAD_SIZE], name, encoding)
+    with _as_text(io.BufferedReader(io.BytesIO(data), _HEAD_SIZE), name, encoding) as file:
+        text = file.read()
+    _refuse_nul(text, data, name)
+    return text
+
+
+@contextmanager
+def _as_text(file: io.BufferedReader[Any], name: str, encoding: str | None) -> Iterator[TextIO]:
+    head = file.peek()  # a pipe can be read only once
+    encoding = encoding or "utf-8"
     try:
-        text = data.decode(chosen)
+        text = io.TextIOWrapper(file, encoding, newline=None if _has_cr_endings(head) else "")
     except LookupError:
         raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
-    except UnicodeError as error:
-        raise _decode_error(name, chosen, _bad_line(io.BytesIO(data), chosen), error) from error
 
+    # Encodings such as cp1252 would take the mark for letters, and garble the text silently.
+    marked = marked_encoding(head)
+    if marked and not codecs.lookup(encoding).name.startswith(marked):
+        raise DataError(
+            f"{name} is in {marked.upper()}, not in {encoding.upper()}",
+            hint=f"name its encoding with encoding='{marked}', or save it as {encoding.upper()}",
+        )
+
+    try:
+        start = head.decode(encoding, "replace")
+        _refuse_nul(start, head, name)
+        if start.startswith("\ufeff"):
+            text.read(1)
+        yield text
+    except UnicodeError as error:
+        _refuse_other_files(head, name, "text")
+        cause = str(error)
+        if isinstance(error, UnicodeDecodeError) and file.seekable():
+            # Python counts from the start of the chunk that it has just read.
+            offset = file.tell() - len(error.object) + error.start
+            cause = f"it has the byte {error.object[error.start]:#04x} at offset {offset}"
+        raise DataError(f"{name} is not in {encoding.upper()}: {cause}", hint=_HINT) from error
+
+
+def _refuse_nul(text: str, head: bytes, name: str) -> None:
+    """Raise `DataError` for NUL: binary files and UTF-16 without a mark may be valid UTF-8."""
     if "\0" in text:
+        _refuse_other_files(head, name, "text")
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise DataError(f"{name} contains a NUL character in line {line}")
-    return text.replace("\r", "\n") if _has_cr_endings(data[:_HEAD_SIZE]) else text
+        raise DataError(
+            f"{name} contains a NUL character in line {line}",
+            hint="if it is in UTF-16, save it as UTF-8, or name encoding='utf-16-le'",
+        )
+
+
+def _refuse_other_files(head: bytes, name: str, wanted: str) -> None:
+    """Raise `DataError` if `head` shows what a file is that could not be read as `wanted`."""
+    for prefix, (kind, hint) in _OTHER_FILES.items():
+        if head.startswith(prefix):
+            raise DataError(f"{name} is {kind}, not {wanted}", hint=hint)
 
 
 def _has_cr_endings(head: bytes) -> bool:
     """Whether lines end with CR only, which ends no comment in SQL."""
     return b"\r" in head and b"\n" not in head
-
-
-def _decode_error(name: str, encoding: str, line: int | None, error: Exception) -> DataError:
-    location = f"{name}, line {line}" if line else name
-    shown = encoding.upper().removesuffix("-SIG")
-    return DataError(f"{location} is not in {shown}: {error}", hint=_HINT)
-
-
-def _bad_line(file: BinaryIO, encoding: str) -> int | None:
-    """Return the number of the first line that cannot be decoded.
-
-    Returns None for wide encodings and pipes, where it is not known.
-    """
-    if encoding.startswith(("utf-16", "utf-32")) or not file.seekable():
-        return None
-    file.seek(0)
-    for number, line in enumerate(file, 1):
-        try:
-            line.decode(encoding)
-        except UnicodeError:
-            return number
-    return None

@@ -59,7 +59,7 @@ _WRITE_STATE = f"REPLACE INTO {CSV_LOAD_TABLE} (rows, digest, target, file) VALU
 
 
 class CsvOptions(NamedTuple):
-    """How to read a file: None recognises the `separator` and the `encoding`.
+    """How to read a file: None recognises the `separator`, and means UTF-8 as the `encoding`.
 
     `types`: declared types of new columns by name. `null`: a text that stands for NULL.
     `decimal_comma`: 1,5 is a number. `resume`: continue an interrupted load of the file; False:

@@ -118,7 +118,7 @@ class _Lines:
 class CsvFile:
     """A CSV file, which can be read several times.
 
-    `separator` and `encoding`: None to recognise them. `has_quotes`: False if quotation marks
+    `separator`: None to recognise it. `encoding`: None for UTF-8. `has_quotes`: False if quotes
     belong to the values. `skip`: lines above the table. `report` is called with the number of bytes
     that were read, the total, and a title. `pad`: rows may lack their last values, which are then
     empty.

@@ -179,4 +179,6 @@ def test_common_checksum_file_formats_are_verified(run, other, tmp_path, form):
     assert "verified" in done.stdout, done.stderr
     checksum.write_text("no sum\n")
     assert "no SHA-256" in run("load", other, script, "--overwrite").stderr
+    checksum.write_text(f"{found}  words.sql\n", encoding="utf-16")
+    assert "is in UTF-16; save it as UTF-8" in run("load", other, script, "--overwrite").stderr
     assert count(other, "word") == 1

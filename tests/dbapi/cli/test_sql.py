@@ -204,9 +204,10 @@ def test_error_messages_escape_control_characters(run, url):
     assert "title" in done.stderr
 
 
-def test_script_encoding_comes_from_the_bom_or_the_flag(run, url):
+def test_script_encoding_is_utf8_or_comes_from_the_flag(run, url):
     script = "CREATE TABLE city (name); INSERT INTO city VALUES ('Köln')"
-    for encoding, flags in (("utf-16", ()), ("cp1252", ("--encoding", "cp1252"))):
+    for encoding in ("utf-8-sig", "utf-16", "cp1252"):
+        flags = () if encoding == "utf-8-sig" else ("--encoding", encoding)
         done = run("sql", url, *flags, text=script.encode(encoding))
         assert done.exit_code == exit_status.DONE, done.stderr
         assert rows(run, url, "SELECT name FROM city") == [["Köln"]]

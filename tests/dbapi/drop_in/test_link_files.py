@@ -192,3 +192,9 @@ def test_link_is_forgotten_when_its_backup_is_deleted_too(tmp_path, own_log):
     backup_path(file).unlink()
     assert find_database(file) is None
     assert not own_log.messages
+
+
+def test_link_may_begin_with_a_byte_order_mark(tmp_path):
+    file = tmp_path / "app.db"
+    file.write_text("dqlite://db1:9001/app\r\n", encoding="utf-8-sig")
+    assert read_link(file) == "dqlite://db1:9001/app"

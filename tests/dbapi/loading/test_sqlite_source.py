@@ -213,14 +213,14 @@ SCRIPT = "-- Städte\nCREATE TABLE city (name);\nINSERT INTO city VALUES ('Köln
     [
         ("utf-8", None),
         ("utf-8-sig", None),
-        ("utf-16", None),
-        ("utf-32", None),
+        ("utf-16", "utf-16"),
+        ("utf-32", "utf-32"),
         ("latin-1", "latin-1"),
         ("utf-16-le", "utf-16-le"),
         ("utf-8-sig", "utf-8"),
     ],
 )
-def test_script_encoding_is_detected_or_can_be_given(copies, target, tmp_path, saved, named):
+def test_script_is_read_as_utf8_or_in_the_given_encoding(copies, target, tmp_path, saved, named):
     path = tmp_path / "script.sql"
     path.write_bytes(SCRIPT.encode(saved))
     copies.load(target, path, encoding=named)
@@ -237,7 +237,7 @@ def test_script_with_cr_line_ends_is_loaded(target, tmp_path):
 @pytest.mark.parametrize(
     ("data", "named"),
     [
-        (SCRIPT.encode("latin-1"), "line 1"),
+        (SCRIPT.encode("latin-1"), "0xe4 at offset 5"),
         (SCRIPT.encode("utf-16-le"), "NUL"),
         (gzip.compress(SCRIPT.encode(), mtime=0), "gunzip"),
         (b"CREATE TABLE t (a);\nINSERT INTO t VALUES ('a\0b');", "NUL character in line 2"),

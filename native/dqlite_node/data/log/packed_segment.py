@@ -6,7 +6,6 @@ transaction order, so they compress to little more than the bytes that changed.
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import io
 import json
@@ -15,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dqlite_dbapi.util.text_file import marked_encoding
 from dqlite_dbapi.wire.log import PAGE, Elapsed, Kind, Transaction
 from dqlite_node.data.log.compression import deflate, inflate
 from dqlite_node.errors import ArchiveError, FileDamaged
@@ -114,20 +114,21 @@ class Codec:
 def _read_key(path: Path) -> bytes:
     hint = "make a key with: openssl rand -hex 32"
     try:
-        key = bytes.fromhex(_text(path.read_bytes()))
+        content = path.read_bytes()
     except OSError as error:
         raise ArchiveError(f"the key {path} cannot be read: {error.strerror}", hint=hint) from error
+
+    marked = marked_encoding(content) or "utf-8"
+    if marked != "utf-8":  # a new key would not open the archive
+        raise ArchiveError(f"the key {path} is in {marked.upper()}", hint="save it as UTF-8")
+
+    try:
+        key = bytes.fromhex(content.decode("utf-8-sig"))
     except ValueError:
         key = b""
     if len(key) != _KEY:
         raise ArchiveError(f"{path} does not have 64 hexadecimal digits", hint=hint)
     return key
-
-
-def _text(content: bytes) -> str:
-    """Decode a file, also with a byte-order mark, as Notepad and PowerShell write it."""
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig")
 
 
 class PackedSegment(NamedTuple):

@@ -133,7 +133,6 @@ def saved(separator, encoding="utf-8", end="\n", first=""):
         saved(", "),
         saved(",", end="\r"),
         saved(";", "utf-8-sig", "\r\n"),
-        saved("\t", "utf-16", "\r\n"),
         saved(";", first="sep=;\r\n", end="\r\n"),
         saved(",") + b"\n   \n",
         saved(";", first="  \n") + b"Cy;7;Lund,Rome\n",
@@ -141,7 +140,7 @@ def saved(separator, encoding="utf-8", end="\n", first=""):
         saved(";", first='"sep=;"\n') + "\u2028;1;\u2028,\n".encode(),
     ],
 )
-def test_separator_encoding_and_line_ends_are_detected(run, url, tmp_path, data):
+def test_separator_and_line_ends_are_detected(run, url, tmp_path, data):
     file = tmp_path / "shop.csv"
     file.write_bytes(data)
     done = run("load", url, file)
@@ -150,6 +149,19 @@ def test_separator_encoding_and_line_ends_are_detected(run, url, tmp_path, data)
         ("Ann", 3, "Köln"),
         ("Bo", 35, "Malmö"),
     ]
+
+
+def test_utf16_is_refused_with_the_flag_that_loads_it(run, url, tmp_path):
+    file = tmp_path / "shop.csv"
+    file.write_bytes(saved("\t", "utf-16", "\r\n"))
+    refused = run("load", url, file)
+    assert refused.exit_code == exit_status.FAILED
+    assert "is in UTF-16" in refused.stderr
+    assert "--encoding utf-16" in refused.stderr
+
+    done = run("load", url, file, "--encoding", "utf-16")
+    assert done.exit_code == exit_status.DONE, done.stderr
+    assert read(url, "SELECT name, city FROM shop LIMIT 1") == [("Ann", "Köln")]
 
 
 def test_options_set_separator_encoding_decimal_sign_and_column_type(run, url, tmp_path):
@@ -174,9 +186,9 @@ def test_options_set_separator_encoding_decimal_sign_and_column_type(run, url, t
         ("```\nname\tprice\nAnn\t3\nBo\t4\n```\n", "column names"),
         ("a,b\n1,2\n3\n", "line 3: 1 values instead of 2"),
         ("From;1 May\n\nname;price;city\nAnn;3;Rome\n", "--skip 2"),
-        ("a,b\n1,2\n3,\0\n", "line 3: "),
+        ("a,b\n1,2\n3,\0\n", "NUL character in line 3"),
         ("a;b;zip;sim\n1;2,5;01234;89445001021983048261\n2;3;2;3\n", None),
-        ("a,b\n1,M\u00fcller\n", "line 2 is not in UTF-8"),
+        ("a,b\n1,M\u00fcller\n", "is not in UTF-8: it has the byte 0xfc at offset 7"),
     ],
 )
 def test_malformed_file_fails_and_creates_no_table(run, url, tmp_path, text, named):

@@ -240,7 +240,7 @@ def test_piped_statements_and_commands_run_until_the_first_error(pipe, tmp_path)
         assert (done.exit_code, done.stdout) == (exit_status.FAILED, "")
         assert cause in done.stderr
     script = tmp_path / "other.sql"
-    script.write_text("SELECT 'Köln';\n.tables\nSELECT nothing;", encoding="utf-16")
+    script.write_text("SELECT 'Köln';\n.tables\nSELECT nothing;", encoding="utf-8-sig")
     done = pipe(f".read {script}")
     assert "Köln" in done.stdout
     assert "in line 3 of" in done.stderr
