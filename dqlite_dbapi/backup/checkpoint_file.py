@@ -1,7 +1,7 @@
 """The format of the checkpoint record `base/mark`: a JSON object with a checksum.
 
-Earlier releases refuse an unknown key, but take the last value of a repeated one. So the checksum
-is the value of a first key "index", and covers all that follows it. Their own files have none.
+The format allows no unknown key, and the last value of a repeated one counts. So the checksum is
+the value of a first key "index", and covers all that follows it. A stored record may lack it.
 A flipped bit in that key makes it an unknown one, so it cannot turn the check off.
 """
 

@@ -36,7 +36,7 @@ from dqlite_dbapi.wire.requests import encode
 _FILES = 2
 #: From this size in bytes on, a member's own file is tried before a DUMP: see `base_files`.
 _LARGE = 64 << 20
-_NO_READ_INDEX = "the leader cannot confirm a linearizable copy, which needs dqlite-python 0.2.0"
+_NO_READ_INDEX = "the leader is a plain libdqlite member, which cannot confirm a linearizable copy"
 _NEEDS_QUORUM = "consistency=linearizable needs a quorum; leave it out to copy what a member has"
 _RETRY_DELAY = 0.2  #: seconds until a member whose connection was lost is asked again
 _MAX_NAME = 4096

@@ -15,7 +15,7 @@ MEMBERS_DATABASE = "dqlite-members"
 #: The database with the users of a cluster, and their password hashes.
 USERS_DATABASE = "dqlite-users"
 #: The placeholder for a removed database in a member's list of files. No client can open
-#: this name, and members of older versions, which copy the files, can load it.
+#: this name, and it is a valid name for each reader of that list.
 FREE_PLACE = "file:dqlite-free-place"
 #: Hints for those who name a database as they would for SQLite.
 DIR_HINT = "for a database in a local directory, write dqlite:///app?dir=data"

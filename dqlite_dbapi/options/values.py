@@ -93,7 +93,7 @@ def _absolute(value: Any) -> str:
 
 
 def _directory(value: Any) -> str:
-    # Earlier releases made a folder of this name, which may have data.
+    # An existing folder of this name may have data, and still opens.
     if os.fsdecode(value) == ":memory:" and not os.path.isdir(value):
         raise InterfaceError("option dir cannot be ':memory:'", hint=MEMORY_HINT)
     return _absolute(value)

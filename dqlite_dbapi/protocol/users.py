@@ -33,7 +33,7 @@ MAX_DATABASES = 500
 _NAME = re.compile(r"(?!dqlite-)[a-z0-9_.-]{1,63}")
 _POLL_INTERVAL = 0.05  # seconds
 _ANSWER_TIMEOUT = 2.0  # seconds
-_OLDER = "it runs an older release, which lets its clients read and change the users: upgrade it"
+_PLAIN = "it is a plain libdqlite member, whose clients can read and change the users: upgrade it"
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS user (name TEXT PRIMARY KEY, role TEXT NOT NULL,"
     " databases TEXT NOT NULL, salt TEXT NOT NULL, iterations INTEGER NOT NULL,"
@@ -311,7 +311,7 @@ def await_revision(
             continue
 
         if report.users_revision is None:
-            return "it has no secret" if report.access else _OLDER
+            return "it has no secret" if report.access else _PLAIN
         if report.users_revision >= revision:
             return ""
         if clock() >= deadline:

@@ -53,8 +53,8 @@ class Verification:
     voters that agrees, each with the groups of members that have the same copy.
 
     `damaged`: those of the skipped members that have pages which fail their own checksums.
-    `unchecked`: the members that were asked to check all their pages, but did not finish in time
-    or run an older version; only their stored checksums were compared.
+    `unchecked`: the members that were asked to check all their pages, but did not finish in time;
+    only their stored checksums were compared.
     """
 
     entry: int

@@ -1,6 +1,6 @@
 """The tables that this package creates in a user's database.
 
-Their names and columns are stored data: a later release must go on with what an earlier one wrote.
+Their names and columns are stored data: existing tables must stay usable as they are.
 """
 
 #: The tokens of `run_transaction`; see `core.retry`. `dqlite-py undo` keeps its records there too.

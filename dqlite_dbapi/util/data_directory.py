@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 
 SUBFOLDER = "member.dqlite"
-#: A file beside the member's others. Beside the subfolder, a folder of this name is a marker that
-#: makes earlier releases refuse the directory: they cannot open it as their lock.
+#: A file beside the member's others. Beside the subfolder, a folder of this name marks that layout:
+#: no member can open it as its lock, and so start an empty database there.
 LOCK_FILE = "member.lock"
 
 

@@ -431,7 +431,7 @@ def test_user_change_warns_of_members_of_an_older_release(secured, name, monkeyp
     monkeypatch.setattr(users.profile, "read", as_older)
     with Client(secured.addresses, secret=SECRET) as client:
         client.remove_user(name, missing_ok=True)
-    assert caplog.text.count("it runs an older release") == len(secured.addresses)
+    assert caplog.text.count("it is a plain libdqlite member") == len(secured.addresses)
 
 
 def test_user_command_adds_rotates_changes_and_lists_users(secured, name, monkeypatch):

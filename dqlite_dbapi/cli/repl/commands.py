@@ -85,7 +85,7 @@ def _statements(executor: ShellSession, _arg: str) -> list[Output]:
             (running.session, f"{running.seconds:.1f}", running.sql)
             for running in client.inspect().statements
         ]
-        with suppress(NotSupportedError):  # an older member
+        with suppress(NotSupportedError):  # a plain libdqlite member
             locks = [
                 (each.session, f"{each.seconds:.1f}", each.sql, each.database, each.address,
                  each.state)

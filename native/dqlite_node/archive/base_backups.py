@@ -266,7 +266,7 @@ class BaseBackups:
             self._newest = (newest.at, time.monotonic())
         latest = newest.at + round((time.monotonic() - self._newest[1]) * 1e6)
 
-        # Leaders of earlier releases have stamped whatever their clock showed.
+        # A stamp without an offset is whatever the leader's clock showed.
         latest = min(latest, now() - (newest.offset or 0))
         oldest = latest - round(min(self._settings.archive_keep * DAY * 1e6, latest))
         return oldest - longest_stop(Generation.all(archive), oldest, latest)
@@ -412,7 +412,7 @@ def _remove_from_main_line(
 
 def _remove_generations_before(kept: Generation, generations: list[Generation]) -> None:
     archive = kept.contents
-    # Of a generation that an earlier release has removed, the merged segments are left.
+    # A folder may have only the merged segments of a generation that was removed.
     folders = archive.unexpired_folders(generations[0].number)
     numbers = {*folders, *(each.number for each in generations)}
     older = sorted(each for each in numbers if each < kept.number)

@@ -181,7 +181,7 @@ class Generation:
 
     @cached_property
     def term(self) -> Term | None:
-        """The last term in which it was written, or None if only earlier releases wrote it."""
+        """The last term in which it was written, or None if it has no records of terms."""
         start = self._stored_start
         for content in self._newest_first(self.names("term")):
             term = Term.of(json.loads(content))
@@ -219,7 +219,7 @@ class Generation:
             since = self.begun_at
 
         if not home:
-            return "an unknown host (releases up to 0.3.0 record none)"
+            return "a host that the archive does not record"
         return f"{home} (since {show_stamp(self.timeline, since)})"
 
     @cached_property
@@ -258,7 +258,7 @@ class Generation:
             if own.number < before.term.number:
                 return self.end <= before.end
 
-        # Leaders of earlier releases record no terms: only the other's later transactions show it.
+        # Without records of terms, only the other's later transactions show it.
         return before.end > max(self.start.at, self.end) and self.usable_bases in ([], [EMPTY])
 
     # --- its log ----------------------------------------------------------------------------------
@@ -481,7 +481,7 @@ class Generation:
         last = self.last_tick
         known = self.jumps
         offsets = zip(known, [*(each.old for each in known[1:]), last.offset], strict=False)
-        # A leader of an earlier release may have written segments, and no record of a jump in them.
+        # A segment may contain a jump that has no record under `clock`.
         is_whole = all(old in (jump.new, None) for jump, old in offsets)
         damaged = {index_of(name) for name in self.damage if "/clock/" in name}
         if not is_whole or damaged - {each.at for each in known}:

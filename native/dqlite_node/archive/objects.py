@@ -8,7 +8,7 @@ README.md explains the design.
 | `generation/N` | where the generation begins |
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
 | `N/owner` | a member of the cluster to which an operator has assigned the generation |
-| `N/claim` | only 0.3.0 uses it |
+| `N/claim` | occurs in archives of format 5, and is not read |
 | `N/log/FIRST` | a packed segment from entry FIRST on; the next one begins where it ends |
 | `N/landmarks/FIRST` | the large changes in that segment |
 | `N/merged/LAST-FIRST` | a segment that replaces the small ones from entry FIRST to LAST |
@@ -19,8 +19,8 @@ README.md explains the design.
 | `N/base/INDEX` | which chunks there are, and from when on they can be used |
 | `branch-N/` | the same for another cluster, with `since`, `kept`, `closed*`: see `branches.py` |
 
-Earlier releases fail at an unknown value in `generation/N` or in a base, but never read the kinds
-that they do not know.
+The values in `generation/N` and in a base are fixed. New facts go into new kinds of objects, since
+readers skip the kinds that they do not know.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class Term(NamedTuple):
     """Records that the leader of Raft term `number` wrote the generation that begins at `start`.
 
     `addresses`: of its cluster's members. `home`: its host and directory, by which people tell
-    copies apart. Earlier releases may record neither.
+    copies apart. A stored record may lack both.
     """
 
     number: int
@@ -150,7 +150,7 @@ class Term(NamedTuple):
 
     @classmethod
     def of(cls, values: list[Any]) -> Term:
-        """Rebuild it from its JSON; later releases may add values."""
+        """Rebuild it from its JSON, and ignore unknown values."""
         number, (members, founder), start, previous, *rest = values
         cluster = Cluster(tuple(members), founder)
         addresses = tuple(rest[0] if rest else ())
@@ -169,7 +169,7 @@ class Checksums(NamedTuple):
 
     @classmethod
     def of(cls, content: bytes) -> Checksums:
-        """Read the content of the object; later releases may add values."""
+        """Read the content of the object, and ignore unknown values."""
         return cls(*json.loads(content)[:3])
 
 
@@ -398,7 +398,7 @@ class Objects:
         return self.store.read(f"generation/{generation:06}") is not None
 
     def is_secured(self) -> bool:
-        """Whether the archive has data of a secured cluster; 0.2.0 does not record that."""
+        """Whether the archive is marked as secured; one of format 4 never is."""
         return self.store.read(SECURED) is not None
 
     def mark_secured(self) -> None:

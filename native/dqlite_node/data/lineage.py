@@ -55,7 +55,7 @@ class Origin:
     those of the predecessor's members. `addresses`: where the founder found no leader before it
     began to serve; while it `is_pending`, where the predecessor's members were. `rivals`: the
     voters of a cluster that the founder has seen running instead. `sources`: the clusters whose
-    archive it may take over (`archive/owner.py`); earlier releases record none.
+    archive it may take over (`archive/owner.py`); a stored record may have none.
 
     A cluster that was only MOVED replaces none: it has `sources`, and its `founder` is 0.
     """
@@ -191,7 +191,7 @@ def restored_origin(founder: Identity, database: Path | None) -> Origin:
 def _members_in(database: Path) -> dict[int, str]:
     """Return the members that a copy of the members' own database knows: addresses by id.
 
-    The address is "" in the data of versions that did not store it. Former members are included.
+    The address is "" where the database does not store it. Former members are included.
     """
     members: dict[int, str] = {}
     with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as copy:

@@ -58,7 +58,7 @@ _written: dict[Path, _Manifest] = {}  #: by this process, last
 
 
 class _Manifest(NamedTuple):
-    """The list of a member's files. Unless it has stopped, sizes are 0 and 0.3.0 ignores it."""
+    """The list of a member's files. Unless it has stopped, the sizes are 0."""
 
     committed: int  #: the last committed entry; unless stopped, the last one in closed segments
     sizes: dict[str, int]  #: in bytes, by relative path
@@ -101,7 +101,7 @@ def open_for_changes(directory: Path) -> None:
             sync(directory)
         (directory / name).unlink()
 
-    if not _states(directory):  # if 0.2.0 has restored it, only its users show that it was secured
+    if not _states(directory):  # without a state file, only its users show that it was secured
         with suppress(ArchiveError, OSError):  # the record's next reader reports damage
             if USERS_DATABASE in read_checkpoint(LocalFiles(directory)).databases:
                 mark_secured(directory)
@@ -175,7 +175,7 @@ def check_not_mixed(directory: Path) -> list[str]:
             raise _mixed_error(directory, [])
         return _outdated(directory, manifest)
 
-    # The copies of earlier releases have no state file.
+    # A copy of format 4 or lower has no state file.
     committed = manifest.committed if manifest and manifest.phase == _STOPPED else 0
     if committed and 0 < read_committed(LocalFiles(directory)) < committed:
         raise _mixed_error(directory, [])

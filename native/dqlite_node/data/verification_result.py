@@ -16,7 +16,7 @@ from dqlite_node.data.resync_request import ResyncRequest
 
 _FILE = f"{BASE}/finding"
 _FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
-_DEFAULTS = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
+_DEFAULTS = {"outvoted_in": (), "is_suspect": False}  #: a stored file may lack these
 
 
 class CopyStatus(NamedTuple):

@@ -42,7 +42,7 @@ class CheckedBuilder:
 
         sink = self.builder.sink(database)
         if not has_sums:
-            why = f"an earlier release kept the removed database {database!r} without checksums"
+            why = f"the removed database {database!r} was kept without checksums"
             self.builder.unverified = why
 
         for content, wrong in read_pages(self._files, file, has_sums=has_sums):

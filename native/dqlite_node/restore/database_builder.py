@@ -244,7 +244,7 @@ class Builder:
     def _check_clock(self, later: Transaction, until: int) -> None:
         """Raise ArchiveError if a transaction seems later only because a clock was ahead.
 
-        Leaders of earlier releases record no jumps. All that shows is a time that is still to come.
+        If the jump has no record, its only sign is a time that is still to come.
         """
         is_known = self._is_exact or any(each.at == later.at for each in self.timeline.jumps)
         ahead = min(later.at, self.timeline.time(later.at)) - self._began

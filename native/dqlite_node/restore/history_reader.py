@@ -382,7 +382,7 @@ class MemberHistory:
     ) -> tuple[Timeline, int, list[Landmark]]:
         known = known or PackedSegment(0, 0, [], {})
         jumps, tick = clock_of(known)
-        if known.last < last:  # an earlier release has kept the log since then
+        if known.last < last:  # the file does not cover the newest segments
             tick = Tick()
 
         log = LogScan(self._files, last)

@@ -489,7 +489,7 @@ def _cause_of_gap(generation: Generation, before: Generation) -> str:
 
 
 def _follows_gap(generation: Generation, before: Generation) -> bool:
-    """Whether transactions between two generations are in neither; also for earlier releases."""
+    """Whether transactions between two generations are in neither; this needs no terms."""
     return generation.start is not None and generation.start.transaction_at > before.end
 
 

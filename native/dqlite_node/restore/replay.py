@@ -94,7 +94,7 @@ class Replay:
 
     def _why_unverified(self) -> str:
         if self._generation.term is None:
-            return "an earlier release wrote this period of the archive, without checksums"
+            return "this period of the archive was written without checksums"
         damaged = [name for name in self._generation.damage if "/checksums/" in name]
         if damaged:
             return f"the checksums in {damaged[0]} are damaged"

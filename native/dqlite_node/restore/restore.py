@@ -355,7 +355,7 @@ def _restore_all(
 
     if USERS_DATABASE in names or history.is_secured():
         mark_secured(directory)
-        note_change(directory)  # or its first start would take it for a directory of 0.2.0
+        note_change(directory)  # or its first start would find no state file
     if USERS_DATABASE in names:
         _log.warning(
             "users and passwords are those of that time, also if they were removed later: check"

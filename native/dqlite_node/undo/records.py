@@ -1,8 +1,8 @@
 """Records which tables of which commit are undone, so that a second run repeats nothing.
 
-A record is a row in the table of `run_transaction`'s tokens, which Alembic's autogenerate ignores
-in all releases. Its token is `undo:STAMP:TABLE`, and it never expires. If rows were left, a second
-row has the token `undo-left:STAMP:TABLE`, which 0.6.0 ignores. This is stored data.
+A record is a row in the table of `run_transaction`'s tokens, which Alembic's autogenerate ignores.
+Its token is `undo:STAMP:TABLE`, and it never expires. If rows were left, a second
+row has the token `undo-left:STAMP:TABLE`. This is stored data.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Record(NamedTuple):
     stamp: int
     table: str
     has_new_keys: bool
-    has_left_rows: bool = False  #: 0.6.0 did not record that
+    has_left_rows: bool = False  #: False also for a record of format 8, which does not say
 
     @property
     def token(self) -> bytes:
@@ -66,7 +66,7 @@ def add(live: Connection[Any], record: Record) -> None:
     if not live.execute(_INSERT, row).rowcount:
         raise Refused(f"another undo has already made these changes to {record.table!r}")
 
-    # When 0.6.0 removes a record, it leaves the second row behind.
+    # The second row may exist without its record.
     live.execute(_DELETE, [record.left_token])
     if record.has_left_rows:
         note_left_rows(live, record)

@@ -9,8 +9,8 @@
 #include "delta_format.h"
 
 enum {
-	/* A type of message. Other programs and earlier releases close the connection at it, so they never store a delta as an entry,
-	 * even if it was queued before a downgrade.
+	/* A type of message. Plain libdqlite members close the connection at it, so they never store a delta as an entry,
+	 * even if it was queued for a member that they have replaced.
 	 */
 	APPEND_DELTA = 0x4003,
 	DELTA_HEADER = 8 * WORD, /* bytes: the header of an AppendEntries with one entry */

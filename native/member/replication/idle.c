@@ -2,7 +2,7 @@
  *
  * libdqlite ticks ten times in an election timeout. Under writes that stays so, since heartbeats tell followers what is committed.
  * An idle leader sends three, and an idle follower waits longer by the difference before it starts an election. So a leader may stall
- * for as long as under writes. Earlier releases and other programs do not wait longer: beside them, the leader keeps its pace.
+ * for as long as under writes. Plain libdqlite members do not wait longer: beside them, the leader keeps its pace.
  */
 #include "engine.h"
 #include "inside.h"

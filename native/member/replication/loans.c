@@ -1,7 +1,7 @@
 /* Knows whether anybody is copying the member's files (files.c), and so needs the log from where the copy began.
  *
- * Each request of a reader may come on another connection, so a reader names its loan by a random id. Older clients name none,
- * and share the id 0. dqlite_node/data/checkpoint/checkpointer.py decides how much of the log stays for them.
+ * Each request of a reader may come on another connection, so a reader names its loan by a random id. A read after all loans
+ * have expired begins the loan 0. dqlite_node/data/checkpoint/checkpointer.py decides how much of the log stays for them.
  */
 #include "engine.h"
 #include "inside.h"

@@ -10,7 +10,7 @@
  *
  * What the leader no longer has in memory, it reads from its disk (backlog.c).
  *
- * Members of other programs, and of older versions, get a snapshot that is written when one of them needs it.
+ * Members of other programs get a snapshot that is written when one of them needs it.
  */
 #include "engine.h"
 #include "inside.h"

@@ -2,7 +2,7 @@
  *
  * The leader sends each other voter a probe: an AppendEntries without entries, whose previous index is a number that no log
  * reaches. Every libdqlite refuses that at once, without its disk, and answers with the number and with its own term. So members
- * of earlier releases and of other programs take part, too.
+ * of other programs take part, too.
  *
  * A read may run when all of these hold. None of them depends on a clock, so this member may be frozen between any two steps.
  *

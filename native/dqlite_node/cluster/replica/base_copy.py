@@ -106,7 +106,7 @@ class BaseCopy:
             try:
                 if self._fetch(address, profiles.get(leader, Profile()), follower, is_verified):
                     return True
-            except NotSupportedError:  # another program hosts it, or an older version
+            except NotSupportedError:  # another program hosts it
                 continue
             except ClusterError:
                 raise

@@ -303,7 +303,7 @@ class CatchUp:
 
 
 def _number(token: str) -> int:
-    """Return the number of a token; those of earlier versions have none."""
+    """Return the number of a token, or 0 for a stored one without a number."""
     number, dash, _ = token.partition("-")
     return int(number) if dash else 0
 

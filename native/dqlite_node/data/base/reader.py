@@ -71,7 +71,7 @@ def read_pages(files: Files, name: str, *, has_sums: bool = True) -> Iterator[Pa
     """Read a database's file, and compare it with `name`.sums.
 
     A page that the member writes meanwhile may be wrong, too. The last range names the pages that
-    the file has lost at its end. `has_sums`: False if an earlier release has kept none.
+    the file has lost at its end. `has_sums`: False for a file without checksums.
     Raises FileNotFoundError if the database's file is missing.
     """
     done = 0  # pages that were read

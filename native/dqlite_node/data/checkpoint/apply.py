@@ -392,9 +392,9 @@ class Base:
                 (self.folder / name).unlink()
 
     def _free_removed(self) -> None:
-        """Free the file numbers of named tombstones, which older versions and snapshots contain.
+        """Free the file numbers of named tombstones, which a record or a snapshot may contain.
 
-        This also adds the checksum to an older version's checkpoint record.
+        This also adds the checksum to a checkpoint record that has none.
         """
         record = self.checkpoint
         names = [
@@ -553,7 +553,7 @@ class Base:
     def adopt_snapshot(self, applied: int | None = None) -> bool:
         """Replace the base with a newer snapshot of libdqlite; return whether there was one.
 
-        It comes from an older version, or from a leader that another program hosts. `applied`: the
+        It comes from a directory without a base, or from a plain libdqlite leader. `applied`: the
         last entry of a running member, which reads the old files until it has loaded the snapshot.
         """
         newest = newest_snapshot(self._directory)

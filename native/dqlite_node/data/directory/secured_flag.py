@@ -44,7 +44,7 @@ def _evidence(directory: Path) -> list[Path]:
     flag = directory / SECURED_FILE
     evidence = [flag] if flag.exists() else []
 
-    # Only members with a secret write USERS_FILE; 0.2.0 leaves no other sign.
+    # Only members with a secret write USERS_FILE; a directory of format 4 has no other sign.
     users = directory / USERS_FILE
     if has_own_content(users):
         evidence.append(users)

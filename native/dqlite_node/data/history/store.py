@@ -4,7 +4,7 @@
 - `FROM-TO.N.removed`, and `.removed.sums`: hard links to the files of a large dropped database.
 - `FIRST-LAST.log`: a packed segment, which is much smaller than libdqlite's.
 - `FIRST-LAST.segment`: an unchanged segment with large transactions, which would not shrink.
-- `FIRST-LAST.parts`: the same with a chunked transaction, which earlier releases must not read.
+- `FIRST-LAST.parts`: the same with a chunked transaction, whose chunks count only together.
 - `FIRST-LAST.landmarks`: the large changes in a segment.
 - `all.clock`: the clock jumps. `all.limit`: why the history reaches no further back.
 

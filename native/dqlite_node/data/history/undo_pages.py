@@ -4,8 +4,8 @@ A small file is one encoded `PackedSegment`. A larger one is a sequence of lengt
 so that neither writer nor reader holds all pages in memory. Its first chunk only describes the
 checkpoint, and a length of 0 ends it.
 
-A damaged page is not saved. A chunk names it instead, with a prefix that makes earlier releases
-report damage: they would otherwise use the newer page.
+A damaged page is not saved. A chunk names it instead, with the prefix `damaged`. So even a reader
+that does not know the prefix reports damage, and never uses the newer page.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dqlite_node.data.base.reader import SUM, wrong_pages
 from dqlite_node.data.log.packed_segment import Codec, PackedSegment
 from dqlite_node.data.log.reader import Files, decode_packed
 
-MAX_UNCHUNKED = 1 << 23  #: bytes of pages in a file of one chunk, which earlier releases can read
+MAX_UNCHUNKED = 1 << 23  #: bytes of pages in a file of one chunk; larger files have several
 CHUNK_PAGES = 512  #: pages per chunk, if there are several
 _READ_SIZE = 1 << 22  #: bytes that are read at a time
 _CHUNKED_MAGIC = b"dqsteps\1"

@@ -26,11 +26,11 @@ _NONCE = 12  #: bytes
 _KEY = 32  #: bytes
 _CLOCKS = "clocks"
 _CHUNKS = "places"
-#: The entries that have one commit. They are listed by index, not by position, because earlier
-#: releases copy the unknown keys of one segment into a merged one.
+#: The entries that have one commit. They are listed by index, not by position, because a merged
+#: segment may have this key unchanged from one of its parts.
 _SINGLE = "single"
-#: Stored as the kind of a transaction's chunk. Earlier releases would apply the chunk as a whole
-#: transaction; they fail at this text instead, and show it.
+#: Stored as the kind of a transaction's chunk. The text is part of the format: a reader that knows
+#: no chunks fails at it, instead of applying the chunk as a whole transaction.
 _CHUNK_KIND = "a large transaction, which needs a later release of dqlite-python"
 
 
@@ -158,7 +158,7 @@ class PackedSegment(NamedTuple):
         pages.sort(key=lambda each: each[:3])
 
         head = {"first": self.first, "last": self.last, "databases": databases, **self.meta}
-        # Not in the rows, of which earlier releases expect each value.
+        # Not in the rows, which have a fixed number of values.
         clocks = [(each.offset, int(each.elapsed)) for each in self.transactions]
         if any(map(any, clocks)):
             head[_CLOCKS] = clocks

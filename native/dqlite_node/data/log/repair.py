@@ -104,7 +104,7 @@ def _drop_duplicates(directory: Path, saved: int) -> None:
             shorter.path.unlink(missing_ok=True)
             continue
 
-        if saved > shorter.last:  # an earlier version has continued with both
+        if saved > shorter.last:  # the log was continued with both
             _log.error(
                 "%s has entries that were never committed, and the databases may have them: stop"
                 " the member, move its directory away, and start it again to copy those of others",

@@ -1,4 +1,4 @@
-"""libdqlite's snapshots on disk: those of older versions, and of leaders in other programs.
+"""libdqlite's snapshots on disk: in directories without a base, and from plain leaders.
 
 libdqlite decides from its option, not from the file, how it reads a snapshot. With the wrong value
 a healthy directory looks damaged.
