@@ -10,9 +10,7 @@ from tests.releases.builds import LAST, RELEASES
 BUILD_TIMEOUT = pytest.mark.timeout(600)
 
 
-def each_release(
-    since_format: int = 1, before_format: int = LAST.format + 1
-) -> pytest.MarkDecorator:
+def each_release(since_format: int) -> pytest.MarkDecorator:
     """Parametrize `release`. All but the last one have the mark `release`."""
     return pytest.mark.parametrize(
         "release",
@@ -23,6 +21,6 @@ def each_release(
                 marks=[BUILD_TIMEOUT] if each is LAST else [BUILD_TIMEOUT, pytest.mark.release],
             )
             for each in RELEASES
-            if since_format <= each.format < before_format
+            if since_format <= each.format
         ],
     )
