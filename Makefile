@@ -91,6 +91,9 @@ installs: ready-environment ## the last commit, installed in each way there is, 
 audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
 	@$(run) -m pip freeze --exclude-editable | $(run) -m pip_audit --strict --disable-pip --no-deps -r /dev/stdin
 
+lock: ready-environment ## update .ci/lock.txt after a change in pyproject.toml (ARGS=--upgrade: to the newest versions)
+	@sh .ci/lock.sh $(ARGS)
+
 pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian's newest; ARGS="sqlite 3.54.0")
 	@$(run) .ci/pin.py $(ARGS)
 
@@ -117,13 +120,17 @@ compatibility: ready-test-core ## build the last release from git: its API, its 
 compatibility-all: ready-test ## the same for the release of each file format
 	@$(run) -m pytest tests/releases $(ARGS)
 
-newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
+newest: ready-test-core ## the main tests on the newest Python, with the locked libraries; a warning is an error
 	@sh .ci/versions.sh newest
 	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not release' $(spread))
 
 oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
 	@sh .ci/versions.sh oldest
 	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions|oldest) -m '(versions or oldest) and not release' $(spread))
+
+unlocked: ready-test-core ready-network ## the dialects' tests on the newest Python, with the newest allowed libraries instead of the locked ones
+	@sh .ci/versions.sh unlocked
+	@.venv-unlocked/bin/python -m pytest $(or $(ARGS),tests/sqlalchemy -m 'not release' $(spread))
 
 windows: ready-test-core ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
 	@sh .ci/windows.sh $(or $(ARGS),$(call files_with,windows) -m 'windows and not linux')

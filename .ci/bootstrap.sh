@@ -6,6 +6,7 @@
 # only installs FUSE's library and the programs that make file systems, `network` only `ip` and
 # `mkfs.ext4`, `disks` only the programs for the benchmark's emulated disks, `valgrind` only that,
 # and `containers` only the programs with which docker.sh installs Debian.
+# Python packages get the versions of .ci/lock.txt.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -14,7 +15,7 @@ set -eu
 extra=$1
 venv=${VENV:-.venv}
 stamp=$venv/.ready-$extra
-inputs='pyproject.toml .ci/bootstrap.sh native/native_build.py native/buildlib/*.py native/libdqlite native/member native/rows'
+inputs='pyproject.toml .ci/lock.txt .ci/bootstrap.sh native/native_build.py native/buildlib/*.py native/libdqlite native/member native/rows'
 
 say() { printf 'bootstrap: %s\n' "$*" >&2; }
 
@@ -206,12 +207,22 @@ trap wait EXIT
 PYTHONPATH=native "$python" -m buildlib.libraries &
 engine=$!
 make_venv
+lock=.ci/lock.txt
+if [ -n "${SQLALCHEMY:-}" ]; then
+    grep -v '^sqlalchemy==' $lock >"$venv/lock.txt"
+    lock=$venv/lock.txt
+fi
+# Unlike --constraint, variables also reach pip's isolated builds. A newer pip needs the second one.
+export PIP_CONSTRAINT="$lock" PIP_BUILD_CONSTRAINT="$lock"
 pip='-m pip install --no-input --disable-pip-version-check --no-compile --quiet'
 # shellcheck disable=SC2046,SC2086
 "$venv/bin/python" $pip $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')
 say "pip install --editable .[$extra]"
 # The demo's few packages need no other tools for their build than those that are here now.
-[ "$extra" != demo ] || pip="$pip --no-build-isolation"
+if [ "$extra" = demo ]; then
+    pip="$pip --no-build-isolation"
+    unset PIP_BUILD_CONSTRAINT # pip refuses the two together
+fi
 # shellcheck disable=SC2086
 DQLITE_NATIVE=off "$venv/bin/python" $pip --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
 packages=$!

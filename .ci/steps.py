@@ -53,7 +53,10 @@ OTHER_TESTS = (
     "benchmarks/*",
 )
 TESTS = (*MEMBER_TESTS, *NODE_TESTS, *OTHER_TESTS, *MANUAL)
-RUNNERS = (".ci/run", ".ci/*_check.py", ".ci/results.py", ".ci/steps.py", ".ci/pin.py", ".github/*")
+RUNNERS = (
+    *(".ci/run", ".ci/*_check.py", ".ci/results.py", ".ci/steps.py"),
+    *(".ci/lock.sh", ".ci/pin.py", ".github/*"),
+)
 #: A file belongs to the first of these patterns that it matches.
 EVERYTHING = (
     *(*CHANGELOG, *SUITES, *MANUAL, *BROWSER, *CONTAINERS, *WINDOWS, *WHEEL, *INSTALLS, *SANITIZE),
@@ -159,6 +162,7 @@ def _short_steps(seed: int) -> list[Step]:
     return [
         _make("api", RELEASES + MANUAL),
         _make("demo"),
+        _make(f"unlocked TEST_SEED={seed}", TESTS),
         release_tests("node", "tests/node", NODE_TESTS + MANUAL, 3, 10),
         release_tests("member", "tests/member", MEMBER_TESTS, 2, 8),
         release_tests(

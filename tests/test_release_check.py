@@ -29,7 +29,7 @@ TRAITS = dict.fromkeys("abc", ()) | {
 }
 SET_VERSION = """echo '__version__ = "{}"' >dqlite_dbapi/__init__.py"""
 COMMIT = "git -c user.name=a -c user.email=a@example.org commit --quiet --no-gpg-sign -am change"
-NO_CHECKS = {"bench", "blocking", "clean", "figures", "pin", "release-check"}
+NO_CHECKS = {"bench", "blocking", "clean", "figures", "lock", "pin", "release-check"}
 #: Targets whose checks are part of another target.
 CONTAINED = {
     "test-all": {"doctest", "hazards", "programs"},

@@ -63,7 +63,8 @@ def _uv(*words: str | Path) -> None:
     """Run uv, with the index that pip would use. pip cannot override or exclude a dependency."""
     pip = [sys.executable, "-m", "pip"]
     if find_spec("uv") is None:
-        subprocess.run([*pip, "install", "--quiet", "--only-binary", ":all:", "uv"], check=True)
+        options = ("--quiet", "--only-binary", ":all:", "--constraint", ROOT / ".ci" / "lock.txt")
+        subprocess.run([*pip, "install", *options, "uv"], check=True)
     ask = [*pip, "config", "get", "global.index-url"]
     configured = subprocess.run(ask, capture_output=True, text=True, check=False).stdout.strip()
     index = os.environ.get("PIP_INDEX_URL", configured)

@@ -66,7 +66,7 @@ GROUPS = {"django": DJANGO_PIECES, "histories": APPLICATIONS, "applications": JO
 
 def tree(package: str) -> Path:
     """The source tree of a package; SQLAlchemy's tests ask our requirements."""
-    folder = from_pypi(package)
+    folder = from_pypi(package, isolated=False)
     if package == "sqlalchemy":
         use_requirements(folder / "setup.cfg")
     return folder

@@ -14,8 +14,11 @@ from tempfile import TemporaryDirectory
 BUILD = Path(__file__).resolve().parents[2] / "build" / "suites"
 
 
-def from_pypi(package: str) -> Path:
-    """Return the source tree of the installed version of `package`, which pip downloads once."""
+def from_pypi(package: str, *, isolated: bool = True) -> Path:
+    """Return the source tree of the installed version of `package`, which pip downloads once.
+
+    pip builds its metadata: with the newest build tools if `isolated`, else with the locked ones.
+    """
     folder = BUILD / f"{package}-{version(package)}"
     if not folder.exists():
         with TemporaryDirectory(dir=BUILD) as downloads:
@@ -23,6 +26,8 @@ def from_pypi(package: str) -> Path:
                 sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary",
                 package, "--dest", downloads, f"{package}=={version(package)}",
             ]  # fmt: skip
+            if not isolated:
+                command.append("--no-build-isolation")
             environment = {**os.environ, "DISABLE_SQLALCHEMY_CEXT": "1"}
             subprocess.run(command, check=True, env=environment)
             _unpack(Path(downloads), folder)
