@@ -25,8 +25,8 @@ from dqlite_dbapi.sql.virtual_tables import TableKinds
 from dqlite_dbapi.util.escaping import get_logger
 
 from ..column_types import stored_type
+from ..compiler.defaults import is_same_default
 from ..internals import reverse_of
-from ..postgresql_defaults import is_same_default
 from ..reflection import table_kinds
 from .catalog import Catalog
 from .constraint_names import default_name

@@ -47,16 +47,17 @@ class Part(NamedTuple):
 
 #: Each engine follows SQLAlchemy's two recipes for SQLite.
 RECIPES = ("-p", "with_recipes")
+BOTH = ("dqlite", "sqlite+dqlite")
 PARTS = {
-    "suite": Part("sqlalchemy", ("test/dialect/test_suite.py",), ("dqlite", "sqlite+dqlite")),
+    "suite": Part("sqlalchemy", ("test/dialect/test_suite.py",), BOTH),
     "suite-aio": Part(
         "sqlalchemy", ("test/dialect/test_suite.py",), ("dqlite+aio", "sqlite+aiodqlite"), ASYNC
     ),
     "recipes": Part("sqlalchemy", ("test/dialect/test_suite.py",), options=RECIPES),
     "sqlite": Part("sqlalchemy", ("test/dialect/sqlite", "test/dialect/test_sqlite.py")),
     "engine": Part("sqlalchemy", ("test/engine",), options=("--backend-only",)),
-    "sql": Part("sqlalchemy", ("test/sql",), options=("--backend-only",)),
-    "orm": Part("sqlalchemy", ("test/orm",), options=("--backend-only",)),
+    "sql": Part("sqlalchemy", ("test/sql",), BOTH, options=("--backend-only",)),
+    "orm": Part("sqlalchemy", ("test/orm",), BOTH, options=("--backend-only",)),
     "alembic-suite": Part("alembic", ("tests/test_suite.py", "tests/test_batch.py")),
     "alembic": Part("alembic", ("tests",)),
 }

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import pytest
 import sqlalchemy as sa
 
-from benchmarks.contestants import BUILT, PSYCOPG, installed
+from benchmarks.contestants import BUILT
 from benchmarks.emulation import LOCAL, Emulation
 from benchmarks.postgres import Postgres
 
@@ -20,7 +19,6 @@ def running_postgres() -> Iterator[sa.Engine]:
     """Run a server, and yield an engine that can create databases."""
     BUILT.mkdir(exist_ok=True)
     with ExitStack() as stack:
-        stack.enter_context(pytest.MonkeyPatch.context()).syspath_prepend(installed(PSYCOPG))
         # The server may run as another user, who cannot enter pytest's folders.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()), "postgres")
         folder.mkdir()

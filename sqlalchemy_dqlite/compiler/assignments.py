@@ -1,0 +1,125 @@
+"""Fits a computed time to the column that stores it, as PostgreSQL does.
+
+A whole time in a `Date` column would make its row unreadable. SQLAlchemy has no hook for "this
+value goes into that column", so the compiler gets a copy of the statement that has casts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from operator import or_
+from typing import Any
+
+from sqlalchemy import BindParameter, ColumnElement, cast, select, true, type_coerce
+from sqlalchemy.types import NullType
+
+from .. import internals
+from .elements import Element
+from .kinds import DATE, DATETIME, INTERVAL, NUMBERS, TIME, TIMES, is_ordinary
+from .results import is_computed
+from .scope import Scope
+from .spellings import CLOCKS
+
+#: The kinds of a column and of a value that needs a cast for it.
+_CASTS = {(DATE, DATETIME), (TIME, DATETIME), (DATETIME, DATE)}
+#: Values by their columns, or by the keys of those.
+Row = Mapping[Any, Any]
+
+
+def may_need_casts(statement: Element, default: str) -> bool:
+    """Whether `fitted_statement` has to see a statement. Most have only plain values."""
+    if getattr(statement, "select", None) is not None:
+        return True
+    for column in internals.target_of(statement).c:
+        generator = getattr(column, default, None)
+        if generator is not None and generator.is_clause_element:
+            sql = generator.arg
+            is_alike = isinstance(sql, CLOCKS) and type(sql.type) is type(column.type)
+            if not is_alike and _may_be_time(sql):
+                return True
+    return any(any(map(_may_be_time, row.values())) for row in internals.rows_of(statement))
+
+
+def fitted_statement(scope: Scope, statement: Element, default: str) -> Element:
+    """Return an INSERT or UPDATE whose values fit; `default` is `default` or `onupdate`."""
+    table = internals.target_of(statement)
+    defaults = {
+        column: generator.arg
+        for column in table.c
+        if (generator := getattr(column, default, None)) is not None and generator.is_clause_element
+    }
+    defaults = _fitted(scope, table, defaults)
+    if getattr(statement, "select", None) is not None:
+        return _fitted_select(scope, statement, defaults)
+
+    rows, keys = internals.rows_of(statement), scope.compiler.column_keys
+    if not rows and keys is None:  # compiled with a parameter for each column
+        return statement
+    rows = rows or [{}]
+    changes = [_fitted(scope, table, row) for row in rows]
+    for row, change in zip(rows, changes, strict=True) if defaults else ():
+        given = {*(keys or ()), *(getattr(key, "key", key) for key in row)}
+        change |= {column: sql for column, sql in defaults.items() if column.key not in given}
+    if not any(changes):
+        return statement
+    return internals.with_rows(statement, [*map(or_, rows, changes)])
+
+
+def fitted_upsert(scope: Scope, clause: Element) -> Element:
+    """Return an ON CONFLICT DO UPDATE whose values fit."""
+    table = internals.compiled_statement(scope.compiler).table
+    values = dict(clause.update_values_to_set)
+    changes = _fitted(scope, table, values)
+    return internals.changed(clause, update_values_to_set=values | changes) if changes else clause
+
+
+def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
+    """Return an INSERT ... SELECT whose columns fit."""
+    names, has_defaults = internals.select_names(insert)
+    given = dict(zip(names, insert.select.selected_columns, strict=False))
+    missing = {
+        key.key: sql for key, sql in defaults.items() if has_defaults and key.key not in given
+    }
+    if not (missing or _fitted(scope, insert.table, given)):
+        return insert
+    values: dict[Any, Any] = dict(zip(names, insert.select.subquery().c, strict=False))
+    values |= _fitted(scope, insert.table, values) | missing
+    # Without WHERE, SQLite would take the ON of an upsert for that of a join.
+    return internals.with_select(insert, [*values], select(*values.values()).where(true()))
+
+
+def fitted_value(scope: Scope, column: Element, value: Element) -> Element:
+    """Return a value that fits its column; that is the very same if it needs no change."""
+    source = scope.kind(value) if isinstance(value, ColumnElement) else None
+    if source not in TIMES or (scope.is_like_file and not is_computed(scope, value)):
+        return value
+    kind = scope.kind(column)
+    if (kind, source) in _CASTS:
+        return cast(value, TIMES[kind])
+    if source is INTERVAL and kind in NUMBERS and is_computed(scope, value):
+        return type_coerce(value, column.type)  # the times are stored as numbers
+    return value
+
+
+def _may_be_time(value: object) -> bool:
+    if isinstance(value, BindParameter) and isinstance(value.type, NullType):
+        return False  # it gets its column's type
+    return isinstance(value, ColumnElement) and not is_ordinary(value)
+
+
+def _fitted(scope: Scope, table: Element, row: Row) -> dict[Any, Any]:
+    """Return those values of a row that have to change."""
+    changes: dict[Any, Any] = {}
+    for key, value in row.items():
+        if not _may_be_time(value):
+            continue
+        column = table.c.get(key) if isinstance(key, str) else key
+        fitted = fitted_value(scope, column, value)
+        if fitted is value:
+            continue
+        # A parameter of the execution replaces a bare value by its column's name.
+        if not (
+            isinstance(value, BindParameter) and column.key in (scope.compiler.column_keys or ())
+        ):
+            changes[key] = fitted
+    return changes

@@ -1,0 +1,109 @@
+"""Times are compared by their values, and their indexes are still searched."""
+
+from __future__ import annotations
+
+import operator
+import warnings
+from datetime import date, datetime, time, timedelta
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import func
+
+from sqlalchemy_dqlite import insert
+from tests.support.sample_table import SAMPLE
+
+c = SAMPLE.c
+IDS = sa.select(c.id)
+MIDNIGHT = datetime(2024, 3, 10)
+END = datetime(9999, 12, 31)
+SIGNS = operator.lt, operator.le, operator.eq, operator.ne, operator.ge, operator.gt
+
+
+@pytest.mark.parametrize("ending", ["", " 00:00:00", " 00:00:00.000", " 00:00:00.000000"])
+def test_each_spelling_compares_like_its_value(sample, ending):
+    sample.exec_driver_sql("UPDATE sample SET at = ?", (f"2024-03-10{ending}",))
+    for bound in (MIDNIGHT + timedelta(microseconds=n) for n in (-1, 0, 1)):
+        sample.execute(SAMPLE.update().values(until=bound))
+        for other in (bound, c.until):
+            query = sa.select(*(sign(c.at, other) for sign in SIGNS), c.at.is_distinct_from(other))
+            expected = (*(sign(MIDNIGHT, bound) for sign in SIGNS), bound != MIDNIGHT)
+            assert sample.execute(query).first() == expected
+        query = sa.select(
+            c.at.in_([END, bound]), c.at.between(bound, bound), c.at == date(2024, 3, 10)
+        )
+        assert sample.execute(query).first() == (bound == MIDNIGHT, bound == MIDNIGHT, True)
+
+
+def test_time_of_day_without_a_fraction_is_found(sample):
+    sample.exec_driver_sql("UPDATE sample SET clock = '10:00:00' WHERE id = 2")
+    assert sample.scalars(IDS.where(c.clock == time(10))).all() == [2]
+    assert sample.scalars(IDS.where(c.clock >= time(10))).all() == [1, 2]
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_cached_list_of_times_may_be_empty(sample, is_named):
+    noon = datetime(2021, 1, 3, 13)
+    for values, found in ([noon], [2]), ([], []), ([END, noon], [2]):
+        items = sa.bindparam("times", expanding=True) if is_named else values
+        assert sample.scalars(IDS.where(c.at.in_(items)), {"times": values}).all() == found
+        if not is_named:
+            text = IDS.where(c.at.in_(values)).compile(
+                sample, compile_kwargs={"literal_binds": True}
+            )
+            assert sample.exec_driver_sql(str(text)).scalars().all() == found
+    assert sample.scalars(IDS.where(c.at.not_in([]))).all() == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("is_after", "order"), [(operator.gt, sa.asc), (operator.lt, sa.desc)])
+def test_pages_show_each_row_of_one_second_once(sample, is_after, order):
+    sample.execute(SAMPLE.update().values(at=func.now()))
+    query = sa.select(c.at, c.id).order_by(order(c.at), order(c.id)).limit(1)
+    seen = [sample.execute(query).one()]
+    for _ in range(4):
+        seen += sample.execute(query.where(is_after(sa.tuple_(c.at, c.id), tuple(seen[-1]))))
+    assert [row.id for row in seen] == sorted([1, 2, 3, 4], reverse=order is sa.desc)
+
+
+@pytest.mark.parametrize("stored", ["2024-03-01T13:00:00Z", "2024-03-01 13:00:00.123", 1709298000])
+def test_stored_time_equals_itself(sample, stored):
+    sample.exec_driver_sql("UPDATE sample SET at = ? WHERE id = 1", (stored,))
+    same = sa.select(SAMPLE.alias().c.at).limit(1).scalar_subquery()
+    assert sample.scalars(IDS.where(c.at == same)).all() == [1]
+
+
+def test_comparisons_search_an_index(sample, plan):
+    sample.exec_driver_sql("CREATE INDEX pages ON sample (n, at, word)")
+    sample.exec_driver_sql("CREATE INDEX changed ON sample (word) WHERE until > at")
+    of_shop, other = IDS.where(c.n == 1), SAMPLE.alias("other")
+    expected = {
+        of_shop.where(c.at < func.now() - timedelta(days=1)): "(n=? AND at<?)",
+        of_shop.where(c.at.between(MIDNIGHT, END)): "(n=? AND at>? AND at<?)",
+        of_shop.where(c.at == END, c.word == "a"): "(n=? AND at=? AND word=?)",
+        of_shop.where(c.at.in_([END, MIDNIGHT])): "(n=? AND at=?)",
+        IDS.where(sa.tuple_(c.n, c.at, c.word) > (1, END, "a")): "((n,at,word)>(?,?,?))",
+        IDS.where(c.word == "a", c.until > c.at): "INDEX changed",
+        IDS.join(other, other.c.until == func.coalesce(c.until, c.at)): "AUTOMATIC",
+    }
+    for query, wanted in expected.items():
+        assert wanted in plan(query)
+
+
+def test_comparison_of_a_partial_index_keeps_its_words(connection, plan):
+    table = SAMPLE.to_metadata(sa.MetaData())
+    is_present = table.c.until == END
+    sa.Index("present", table.c.n, unique=True, sqlite_where=is_present)
+    table.create(connection)
+    assert "INDEX present" in plan(table.select().where(table.c.n == 1, is_present))
+
+    new = insert(table).values(n=1, until=END)
+    for _ in range(2):
+        connection.execute(new.on_conflict_do_nothing([table.c.n], is_present))
+    assert connection.scalar(sa.select(func.count()).select_from(table)) == 1
+
+
+def test_join_by_times_is_no_cartesian_product(sample):
+    other = SAMPLE.alias()
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        assert sample.scalars(IDS.where(c.at == other.c.day + timedelta(hours=13))).all() == [2]

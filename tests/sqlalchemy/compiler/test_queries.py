@@ -1,0 +1,79 @@
+"""Parts of queries for which SQLite has another syntax, or none."""
+
+from __future__ import annotations
+
+from datetime import date
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import func
+
+from sqlalchemy_dqlite import insert
+from tests.support.sample_table import SAMPLE
+
+c = SAMPLE.c
+IDS = sa.select(c.id).order_by(c.id)
+LAST = sa.select(c.id).order_by(c.id.desc()).limit(1)
+ITEMS = func.json_each(c.doc)
+
+
+def given(name="given"):
+    columns = sa.column("id", sa.Integer), sa.column("order", sa.Date)
+    return sa.values(*columns, name=name).data([(1, date(2000, 1, 1)), (3, None)])
+
+
+def test_values_have_names_and_types(sample):
+    rows = given()
+    sample.execute(SAMPLE.update().where(c.id == rows.c.id).values(day=rows.c.order))
+    query = sa.select(c.day, rows.c.order).join(rows, c.id == rows.c.id).order_by(c.id)
+    assert sample.execute(query).all() == [(date(2000, 1, 1),) * 2, (None, None)]
+
+
+def test_fetch_is_a_limit(sample):
+    assert sample.scalars(IDS.fetch(2)).all() == [1, 2]
+    assert sample.scalars(IDS.offset(1).fetch(2)).all() == [2, 3]
+    assert sample.scalars(IDS.fetch(1).with_for_update(skip_locked=True)).all() == [1]
+
+
+def test_parts_of_a_union_may_have_limits_and_parts(sample):
+    both = sa.union(IDS.limit(2), LAST)
+    assert sample.scalars(both.order_by("id")).all() == [1, 2, 4]
+    assert sample.scalars(sa.except_(both, sa.intersect(IDS, LAST)).order_by("id")).all() == [1, 2]
+
+
+def test_upsert_takes_a_select_without_where(sample):
+    copy = insert(SAMPLE).from_select(["id"], sa.select(c.id + 1)).on_conflict_do_nothing()
+    sample.execute(copy)
+    assert sample.scalars(IDS).all() == [1, 2, 3, 4, 5]
+
+
+LACKING = {
+    "LATERAL": sa.select(IDS.lateral()),
+    "LATERAL:": sa.select(given().lateral("rows")),
+    "TABLESAMPLE": sa.select(SAMPLE.tablesample(10)),
+    "ANY": IDS.where(c.id == sa.any_(LAST.scalar_subquery())),
+    "ALL": IDS.where(c.id > sa.all_(LAST.scalar_subquery())),
+    "ROLLUP": IDS.group_by(func.rollup(c.id)),
+    "CUBE": IDS.group_by(func.cube(c.id)),
+    "GROUPING SETS": IDS.group_by(func.grouping_sets(c.id)),
+    "WITHIN GROUP": sa.select(func.percentile_cont(0.5).within_group(c.n)),
+    "BETWEEN SYMMETRIC": IDS.where(c.n.between(2, 1, symmetric=True)),
+    "INTERSECT ALL": sa.intersect_all(IDS, IDS),
+    "EXCEPT ALL": sa.except_all(IDS, IDS),
+    "FETCH ... WITH TIES": IDS.fetch(1, with_ties=True),
+    "FETCH ... PERCENT": IDS.fetch(1, percent=True),
+    "INSERT, UPDATE or DELETE in a CTE": sa.select(SAMPLE.delete().returning(c.id).cte()),
+    "DELETE with several": SAMPLE.delete().where(c.id == SAMPLE.alias().c.n),
+    "WITH ORDINALITY": sa.select(ITEMS.table_valued("value", with_ordinality="n")),
+    "column list": sa.select(ITEMS.table_valued("value").render_derived()),
+    "row as a value": sa.select(func.count(SAMPLE.table_valued())),
+    "sequences": sa.select(sa.Sequence("numbers").next_value()),
+    "operator @>": IDS.where(c.doc.op("@>")("{}")),
+    r"operator ~\*": IDS.where(c.word.op("~*")("a")),
+}
+
+
+@pytest.mark.parametrize("construct", LACKING)
+def test_what_sqlite_lacks_is_refused_with_a_remedy(connection, construct):
+    with pytest.raises(sa.exc.CompileError, match=f"SQLite has no {construct}.* [a-z]+ "):
+        connection.execute(LACKING[construct])
