@@ -47,8 +47,27 @@ def _treat_dqlite_as_sqlite() -> None:
 _treat_dqlite_as_sqlite()
 
 
+def _translates_queries(config: Config) -> bool:
+    return bool(config.db.dialect.name == "dqlite")
+
+
 class Requirements(_base_class()):  # type: ignore[misc]
-    """SQLite's requirements, which apply to dqlite too."""
+    """SQLite's requirements, which apply to dqlite too, and what `dqlite://` adds to them."""
+
+    @property
+    def fetch_first(self) -> Any:
+        """FETCH, and likewise named VALUES."""
+        return exclusions.only_if(_translates_queries)  # type: ignore[no-untyped-call]
+
+    @property
+    def parens_in_union_contained_select_w_limit_offset(self) -> Any:
+        """A part of a UNION in parentheses, on which SQLite's own dialect must still fail."""
+        return exclusions.succeeds_if(_translates_queries)  # type: ignore[no-untyped-call]
+
+    fetch_no_order_by = table_value_constructor = fetch_first
+    parens_in_union_contained_select_wo_limit_offset = (
+        parens_in_union_contained_select_w_limit_offset
+    )
 
     def get_order_by_collation(self, config: Config) -> str:
         """Return a collation of SQLite's; the inherited method looks it up by dialect name."""

@@ -71,7 +71,7 @@ def test_only_the_internals_module_uses_private_sqlalchemy_or_alembic_names():
 def test_internals_module_lists_every_private_name_that_it_uses():
     used = set(foreign_names(ast.parse(Path(internals.__file__).read_text())))
     assert "_migrations_fn" in used
-    assert used - LISTED == set()
+    assert used - LISTED == internals.NAMES_OF_2_0
 
 
 @cache

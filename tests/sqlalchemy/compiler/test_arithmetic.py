@@ -11,6 +11,8 @@ from sqlalchemy.dialects import sqlite
 
 from tests.support.sample_table import SAMPLE, SCALES_INTERVALS
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 HOUR = timedelta(hours=1)
 ALL_SCHEMES = pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio", "sqlite+dqlite"])
@@ -77,6 +79,7 @@ def test_difference_beside_a_number_keeps_unix_seconds(sample):
         sa.type_coerce(length, sa.Integer): 90,
         func.abs(length): 90,
         func.coalesce(length, 0) > 100: False,
+        sa.case((c.at + HOUR < c.until, 0), else_=length) > 60: True,
         c.at + 3600 > 1709294399: True,
     }
     assert [of_row(sample, each) for each in expected] == list(expected.values())

@@ -14,6 +14,8 @@ from sqlalchemy import func, orm
 from sqlalchemy_dqlite import insert
 from tests.support.sample_table import SAMPLE
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 AT = sa.literal(datetime(2024, 3, 1, 9))
 HOUR = timedelta(hours=1)

@@ -13,6 +13,8 @@ from sqlalchemy import func
 from sqlalchemy_dqlite import insert
 from tests.support.sample_table import SAMPLE
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 IDS = sa.select(c.id)
 MIDNIGHT = datetime(2024, 3, 10)

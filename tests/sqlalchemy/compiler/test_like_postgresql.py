@@ -57,6 +57,7 @@ def casts():
     yield from (cast(c.clock, sa.Interval), cast(c.span, sa.Time), cast(NOON, sa.DateTime))
     yield from (cast(None, sa.Interval), cast(c.word, sa.Boolean), cast(c.n, sa.Boolean))
     yield from (cast(c.key_text, sa.Uuid), cast(c.key_text, sa.Uuid) == c.key)
+    yield from (cast("2024-03-01", sa.Date), cast("2024-03-01 13:00", sa.DateTime))
     yield from (cast({"a": [1]}, sa.JSON), cast(sa.literal('{"a": 1}'), sa.JSON))
 
 
@@ -92,7 +93,7 @@ def others():
     yield from (c.doc["yes"].as_boolean(), c.doc["n"].as_string(), c.doc["name"].as_string())
     yield from (c.doc[("list", -1, "a")], c.doc["list"][-3].as_integer(), c.doc["list"][-9])
     yield from (c.doc["name"].is_(None), c.doc["list"][2]["a"].as_string() == "false")
-    yield cast(c.n + 1, sa.String) + "x"
+    yield from ((c.n + 1).concat("x"), c.word.concat(c.n * 2))
 
 
 def queries():

@@ -11,6 +11,8 @@ from sqlalchemy import func
 from sqlalchemy_dqlite import insert
 from tests.support.sample_table import SAMPLE
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 IDS = sa.select(c.id).order_by(c.id)
 LAST = sa.select(c.id).order_by(c.id.desc()).limit(1)
@@ -67,6 +69,7 @@ LACKING = {
     "WITH ORDINALITY": sa.select(ITEMS.table_valued("value", with_ordinality="n")),
     "column list": sa.select(ITEMS.table_valued("value").render_derived()),
     "row as a value": sa.select(func.count(SAMPLE.table_valued())),
+    "DISTINCT of a tuple": sa.select(func.count(sa.tuple_(c.id, c.n).distinct())),
     "sequences": sa.select(sa.Sequence("numbers").next_value()),
     "operator @>": IDS.where(c.doc.op("@>")("{}")),
     r"operator ~\*": IDS.where(c.word.op("~*")("a")),

@@ -12,6 +12,8 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy_dqlite import DqliteDialect, SqliteDqliteDialect, insert
 from tests.support.sample_table import SAMPLE
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 NOON = datetime(2024, 3, 1, 12)
 OTHER = SAMPLE.alias("other")

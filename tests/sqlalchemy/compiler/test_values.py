@@ -11,6 +11,8 @@ from sqlalchemy import cast, extract, func
 
 from tests.support.sample_table import KEY, SAMPLE, Tier
 
+pytestmark = pytest.mark.oldest
+
 c = SAMPLE.c
 #: The values of the rows 1 and 2.
 EXAMPLES = {
@@ -29,6 +31,8 @@ EXAMPLES = {
     "least": (func.least(c.day, c.until), [datetime(2024, 2, 29), datetime(2021, 1, 3)]),
     "bool_and": (func.bool_and(c.flag).over(order_by=c.id), [True, False]),
     "bool_or": (func.bool_or(c.flag).over(order_by=c.id), [True, True]),
+    "cast of a parameter": (c.at > cast("2021-01-03T13:00", sa.DateTime), [True, False]),
+    "concatenation": ((c.n + 1).concat("x").concat(c.n * 2), ["8x14", "-1x-4"]),
     "xor": (c.n.bitwise_xor(2), [5, -4]),
     "remainder": (c.price % Decimal("0.1"), [Decimal("0.09"), Decimal("0.00")]),
     "flags of a pattern": (c.word.regexp_match("^t", flags="i"), [1, 0]),
@@ -103,6 +107,7 @@ def test_literal_key_of_a_document_searches_its_index(sample, plan):
         (extract("dow", c.span), "use one of epoch"),
         (func.date_trunc(c.word, c.at), "must be a text"),
         (func.date_trunc("day", c.at, "UTC"), "no time zone"),
+        (func.abs(c.until - c.at) < timedelta(1), "compare two intervals"),
         (c.n + timedelta(1), "can be added to a time"),
     ],
 )
