@@ -1,1 +1,1 @@
-"""Checks that warn of schemas which SQLite treats differently than their authors expect."""
+"""Checks for schemas and values that SQLite treats differently than their authors expect."""

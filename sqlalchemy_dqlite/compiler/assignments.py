@@ -88,7 +88,7 @@ def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
     return internals.with_select(insert, [*values], select(*values.values()).where(true()))
 
 
-def fitted_value(scope: Scope, column: Element, value: Element) -> Element:
+def _fitted_value(scope: Scope, column: Element, value: Element) -> Element:
     """Return a value that fits its column; that is the very same if it needs no change."""
     source = scope.kind(value) if isinstance(value, ColumnElement) else None
     if source not in TIMES or (scope.is_like_file and not is_computed(scope, value)):
@@ -114,7 +114,7 @@ def _fitted(scope: Scope, table: Element, row: Row) -> dict[Any, Any]:
         if not _may_be_time(value):
             continue
         column = table.c.get(key) if isinstance(key, str) else key
-        fitted = fitted_value(scope, column, value)
+        fitted = _fitted_value(scope, column, value)
         if fitted is value:
             continue
         # A parameter of the execution replaces a bare value by its column's name.

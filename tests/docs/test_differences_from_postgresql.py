@@ -73,11 +73,6 @@ ROWS = {
         ("2021-01-03", "2024-02-29"),
         (date(2021, 1, 3), date(2024, 2, 29)),
     ),
-    "a time that is unreadable, or after the year 9999": (
-        first(cast(c.word, sa.Date), literal(datetime.max) + timedelta(1)),
-        (None, None),
-        ERROR,
-    ),
     "one time with and without `.000000`": (
         [stored(NOON), sa.select(func.count(c.at.distinct()))],
         (3,),

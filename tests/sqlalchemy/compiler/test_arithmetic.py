@@ -44,6 +44,7 @@ def test_operators_give_values_of_the_right_type(sample):
     expected = {
         c.day + 1: date(2024, 3, 1),
         c.day - date(2024, 1, 1): 59,
+        c.day + func.abs(c.n) - sa.literal_column("2"): date(2024, 3, 5),
         func.date(c.until) - func.date(c.at): 30,
         c.day + c.clock: datetime(2024, 2, 29, 23, 30),
         c.until - c.at: timedelta(days=29, microseconds=250001),
@@ -67,6 +68,27 @@ def test_intervals_have_sums_and_averages(sample):
 def test_arithmetic_reads_the_spellings_of_other_programs(sample, stored):
     sample.exec_driver_sql("UPDATE sample SET at = ?", (stored,))
     assert of_row(sample, c.at + HOUR) == datetime(2024, 3, 1, 14)
+
+
+@pytest.mark.parametrize("stored", ["2024-03-01 13:00:00+02", "soon", 1709298000000])
+def test_unreadable_time_is_an_error_and_not_null(sample, stored):
+    sample.exec_driver_sql("UPDATE sample SET at = ? WHERE id = 2", (stored,))
+    for value in (c.at + HOUR, func.date_trunc("day", c.at), sa.cast(c.at, sa.Date)):
+        with pytest.raises(sa.exc.DataError, match=r"as a time \(hint: store"):
+            sample.execute(SAMPLE.update().values(at=value))
+    assert sample.exec_driver_sql("SELECT at FROM sample WHERE id = 2").scalar() == stored
+
+
+def test_time_after_the_year_9999_can_be_compared_but_not_stored(sample):
+    sample.execute(SAMPLE.update().values(at=datetime.max))
+    assert of_row(sample, c.at + HOUR > func.now())
+    with pytest.raises(sa.exc.DataError, match="after the year 9999"):
+        sample.execute(SAMPLE.update().values(at=c.at + HOUR))
+
+
+@ALL_SCHEMES
+def test_interval_may_be_a_cast(sample):
+    assert of_row(sample, c.at + sa.cast(HOUR, sa.Interval), 2) == datetime(2021, 1, 3, 14)
 
 
 def test_difference_beside_a_number_keeps_unix_seconds(sample):

@@ -6,7 +6,7 @@ from datetime import date, datetime, time, timedelta
 
 import pytest
 import sqlalchemy as sa
-from alembic.autogenerate import render_python_code
+from alembic.autogenerate import compare_metadata, render_python_code
 from alembic.migration import MigrationContext
 from alembic.operations import Operations, ops
 from sqlalchemy import func, orm
@@ -69,6 +69,7 @@ def test_parameter_of_the_execution_replaces_a_value(sample):
     assert sample.exec_driver_sql("SELECT substr(day, 1, 4) FROM sample").scalar() == "2000"
 
 
+@pytest.mark.filterwarnings("ignore:Computed default on")  # Alembic compares it with the uncut SQL
 @pytest.mark.parametrize("by_revision", [False, True])
 def test_server_defaults_and_generated_columns_fit(connection, by_revision):
     at = sa.Column("at", sa.DateTime)
@@ -78,13 +79,16 @@ def test_server_defaults_and_generated_columns_fit(connection, by_revision):
         at,
         sa.Column("day", sa.Date, server_default=AT + 24 * HOUR),
         sa.Column("clock", sa.Time, sa.Computed(at + HOUR)),
+        sa.Column("year", sa.Date, sa.Computed(func.date_trunc("year", at))),
     )
+    context = MigrationContext.configure(connection, opts={"compare_server_default": True})
     if by_revision:
-        context = MigrationContext.configure(connection)
         steps = ops.UpgradeOps([ops.CreateTableOp.from_table(table)])
         code = render_python_code(steps, migration_context=context)
         exec(f"if True:\n    {code}", {"sa": sa, "op": Operations(context)})  # noqa: S102
     else:
         table.create(connection)
     connection.execute(table.insert().values(at=AT))
-    assert connection.execute(table.select()).one()[1:] == (date(2024, 3, 2), time(10))
+    expected = date(2024, 3, 2), time(10), date(2024, 1, 1)
+    assert connection.execute(table.select()).one()[1:] == expected
+    assert compare_metadata(context, table.metadata) == []

@@ -77,6 +77,7 @@ def test_stored_time_equals_itself(sample, stored):
 def test_comparisons_search_an_index(sample, plan):
     sample.exec_driver_sql("CREATE INDEX pages ON sample (n, at, word)")
     sample.exec_driver_sql("CREATE INDEX changed ON sample (word) WHERE until > at")
+    sample.exec_driver_sql("CREATE INDEX days ON sample (day)")
     of_shop, other = IDS.where(c.n == 1), SAMPLE.alias("other")
     expected = {
         of_shop.where(c.at < func.now() - timedelta(days=1)): "(n=? AND at<?)",
@@ -84,11 +85,27 @@ def test_comparisons_search_an_index(sample, plan):
         of_shop.where(c.at == END, c.word == "a"): "(n=? AND at=? AND word=?)",
         of_shop.where(c.at.in_([END, MIDNIGHT])): "(n=? AND at=?)",
         IDS.where(sa.tuple_(c.n, c.at, c.word) > (1, END, "a")): "((n,at,word)>(?,?,?))",
+        IDS.where(c.day.is_not_distinct_from(END)): "(day=?)",
         IDS.where(c.word == "a", c.until > c.at): "INDEX changed",
         IDS.join(other, other.c.until == func.coalesce(c.until, c.at)): "AUTOMATIC",
     }
     for query, wanted in expected.items():
         assert wanted in plan(query)
+
+
+def test_join_of_buckets_gets_an_automatic_index(sample, plan):
+    a, b = (
+        sa.select(hour, func.count()).group_by(hour).subquery()
+        for hour in (func.date_trunc("hour", at).label("hour") for at in (c.at, c.until))
+    )
+    assert "AUTOMATIC" in plan(sa.select(a, b).outerjoin_from(a, b, a.c.hour == b.c.hour))
+
+
+def test_subquery_of_dates_has_their_midnights(sample):
+    other = SAMPLE.alias()
+    assert sample.scalars(IDS.where(c.at.in_(sa.select(other.c.day)))).all() == [3]
+    midnights = sa.select(func.date_trunc("day", other.c.at))
+    assert sample.scalars(IDS.where(c.day.in_(midnights))).all() == [2, 3]
 
 
 def test_comparison_of_a_partial_index_keeps_its_words(connection, plan):

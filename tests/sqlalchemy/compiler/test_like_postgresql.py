@@ -102,6 +102,7 @@ def queries():
             yield sa.select(each).select_from(SAMPLE).order_by(c.id)
 
     yield sa.select(func.sum(c.span), func.avg(c.until - c.at), func.max(c.until - c.at))
+    yield sa.select(func.avg(c.clock), func.sum(c.clock))
     yield sa.select(func.sum(c.span.distinct()).filter(c.n > 0), func.sum(c.span) / func.count())
     yield sa.select(func.bool_and(c.flag), func.bool_or(c.flag), func.every(c.n > -5))
     yield sa.select(func.bool_and(c.flag).filter(c.id > 2), func.min(c.tier), func.max(c.tier))

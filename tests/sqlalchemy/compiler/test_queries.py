@@ -46,7 +46,14 @@ def test_parts_of_a_union_may_have_limits_and_parts(sample):
 def test_upsert_takes_a_select_without_where(sample):
     copy = insert(SAMPLE).from_select(["id"], sa.select(c.id + 1)).on_conflict_do_nothing()
     sample.execute(copy)
-    assert sample.scalars(IDS).all() == [1, 2, 3, 4, 5]
+    both = sa.union(sa.select(c.id), sa.select(c.id + 1))
+    sample.execute(insert(SAMPLE).from_select(["id"], both).on_conflict_do_nothing())
+    assert sample.scalars(IDS).all() == [1, 2, 3, 4, 5, 6]
+
+
+def test_function_as_a_column_is_accepted(connection):
+    query = sa.select(func.json_each("[1, 2]").column_valued("value"))
+    assert connection.scalars(query).all() == [1, 2]
 
 
 LACKING = {
@@ -68,7 +75,7 @@ LACKING = {
     "DELETE with several": SAMPLE.delete().where(c.id == SAMPLE.alias().c.n),
     "WITH ORDINALITY": sa.select(ITEMS.table_valued("value", with_ordinality="n")),
     "column list": sa.select(ITEMS.table_valued("value").render_derived()),
-    "row as a value": sa.select(func.count(SAMPLE.table_valued())),
+    "function that returns a row": sa.select(ITEMS.scalar_table_valued("key")),
     "DISTINCT of a tuple": sa.select(func.count(sa.tuple_(c.id, c.n).distinct())),
     "sequences": sa.select(sa.Sequence("numbers").next_value()),
     "operator @>": IDS.where(c.doc.op("@>")("{}")),

@@ -24,7 +24,7 @@ FOR_ALL = [
     sa.select(c.n + 1, c.n * c.price / 2, c.n % 2, -c.n, cast(c.n, sa.String), func.sum(c.price)),
     sa.select(extract("year", c.at), extract("epoch", c.span), func.date(c.at), func.max(c.at)),
     sa.select(c.day == date(2024, 3, 1), c.span > timedelta(1), c.at.is_(None), c.at > "2024"),
-    sa.select(c.at + 3600, c.until - c.at > 60, c.tier == "gold", c.doc["n"].as_integer()),
+    sa.select(c.at + 3600, c.until - c.at > 60, c.tier == "gold"),
     sa.select(c.id).join(OTHER, OTHER.c.at == c.until).limit(1),
     *(sa.select(e > "a", func.max(e)).order_by(e) for e in (ALPHABETICAL, NOT_NATIVE)),
     sa.union(sa.select(c.id), sa.select(c.n)).order_by("id"),

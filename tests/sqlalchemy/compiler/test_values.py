@@ -40,6 +40,7 @@ EXAMPLES = {
     "Boolean of JSON as a text": (c.doc["on"].as_string(), ["true", "false"]),
     "Boolean of JSON as a number": (cast(c.doc["on"], sa.Integer), [1, 0]),
     "word of JSON as a Boolean": (c.doc["yes"].as_boolean(), [True, None]),
+    "text of JSON as a number": (cast({"n": "5"}, sa.JSON)["n"].as_integer(), [5, 5]),
     "negative index": (c.doc["list"][-2], [2, None]),
     "negative index in a path": (c.doc["list", -1, "a"], [False, None]),
     "missing key": (c.doc["yes"].is_(None), [False, True]),
@@ -108,6 +109,8 @@ def test_literal_key_of_a_document_searches_its_index(sample, plan):
         (func.date_trunc(c.word, c.at), "must be a text"),
         (func.date_trunc("day", c.at, "UTC"), "no time zone"),
         (func.abs(c.until - c.at) < timedelta(1), "compare two intervals"),
+        (c.day + func.round(c.n), "give it a type"),
+        (cast(c.n, sa.Interval), "as a timedelta"),
         (c.n + timedelta(1), "can be added to a time"),
     ],
 )
