@@ -93,6 +93,17 @@ def test_enum_sorts_in_its_declared_order(sample):
     assert sample.execute(extremes).one() == (Tier.bronze, Tier.gold)
 
 
+def test_partial_index_follows_the_order_of_an_enum(connection):
+    table = SAMPLE.to_metadata(sa.MetaData())
+    is_high = table.c.tier.between("silver", "gold")
+    sa.Index("one_high", table.c.n, unique=True, sqlite_where=is_high)
+    table.create(connection)
+    connection.execute(table.insert(), [{"n": 1, "tier": tier} for tier in ("bronze", "gold")])
+    assert connection.scalars(sa.select(table.c.tier).where(is_high)).all() == [Tier.gold]
+    with pytest.raises(sa.exc.IntegrityError):
+        connection.execute(table.insert(), {"n": 1, "tier": "silver"})
+
+
 def test_literal_key_of_a_document_searches_its_index(sample, plan):
     name = c.doc[sa.bindparam("key", "name", sa.JSON.JSONIndexType, literal_execute=True)]
     sql = name.as_string().compile(sample, compile_kwargs={"literal_binds": True})
