@@ -60,3 +60,31 @@ def test_boolean_repair_converts_only_known_words(connection):
     connection.exec_driver_sql(repair.code)
     stored = connection.exec_driver_sql("SELECT * FROM users").scalars().all()
     assert stored == list(values.values())
+
+
+@pytest.mark.parametrize("declared", ["TEXT", "BOOLEAN"])
+def test_booleans_from_csv_are_repaired(connection, declared):
+    values = {"t": True, "f": False, "False": False, "YES": True, "0": False, "1": True, None: None}
+    if declared == "TEXT":  # as in a table that `load` created, where an empty field stayed ''
+        values[""] = None
+    connection.exec_driver_sql(f"CREATE TABLE users (is_admin {declared})")
+    connection.exec_driver_sql("INSERT INTO users VALUES (?)", list(zip([*values, "?"])))
+    count, migration = blocks(TOPICS / "upgrade.md", "sql", "python")
+    assert connection.exec_driver_sql(count.code).scalar() > 1
+
+    correction = "UPDATE users SET is_admin = NULL WHERE is_admin = '?'"
+    if declared == "TEXT":
+        names = {"op": Operations(MigrationContext.configure(connection)), "sa": sa}
+        with pytest.raises(CommandError, match=r"the value '\?'"):
+            exec(migration.code, names)  # noqa: S102 - the manual's own code
+        connection.exec_driver_sql(correction)
+        exec(migration.code, names)  # noqa: S102
+    else:
+        (update,) = blocks(TOPICS / "coming-from-postgresql.md", "sql")
+        connection.exec_driver_sql(update.code)
+        assert connection.exec_driver_sql(count.code).scalar() == 1
+        connection.exec_driver_sql(correction)
+
+    assert connection.exec_driver_sql(count.code).scalar() == 0
+    users = sa.table("users", sa.column("is_admin", sa.Boolean))
+    assert connection.scalars(sa.select(users)).all() == [*values.values(), None]
