@@ -47,7 +47,7 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, click.ClickException):
         return error.format_message(), FAILED
     if isinstance(error, Error):
-        return _with_cli_flags(error) or type(error).__name__, status_of(error)
+        return with_cli_flags(error) or type(error).__name__, status_of(error)
     if isinstance(error, ModuleNotFoundError):
         if sys.platform == "win32" and error.name in sys.stdlib_module_names:
             return f"this command needs Linux: Windows has no module {error.name}", USAGE
@@ -58,7 +58,7 @@ def explain(error: Exception) -> tuple[str, int]:
     return f"{error.filename}: {reason}" if error.filename else reason, FAILED
 
 
-def _with_cli_flags(error: Error) -> str:
+def with_cli_flags(error: Error) -> str:
     """Return the error's text. Hints are written for programs: overwrite=True is --overwrite here.
 
     The rest of the text may quote SQL, and stays as it is.

@@ -128,11 +128,18 @@ def _read_script(statements: str | None, encoding: str | None) -> str:
         return statements or ""
     if sys.stdin.isatty():
         raise click.UsageError("no statements: pass them as an argument or on stdin")
-    return script_text(sys.stdin.buffer.read(), "stdin", encoding)
+    return _script_text(sys.stdin.buffer.read(), "stdin", encoding)
 
 
-def script_text(data: bytes, name: str, encoding: str | None = None) -> str:
+def shell_script_text(data: bytes, name: str) -> str:
+    """Decode a script for the shell, which has no option for its encoding."""
+    return _script_text(data, name, hint="save it as UTF-8")
+
+
+def _script_text(
+    data: bytes, name: str, encoding: str | None = None, *, hint: str | None = None
+) -> str:
     """Decode a script. Raises `DataError`, with `name`, if it is a file of another kind."""
-    text = decoded(data, name, encoding)
+    text = decoded(data, name, encoding, hint=hint)
     refuse_other_kinds(text, name)
     return text

@@ -18,9 +18,11 @@ from dqlite_dbapi.errors import DataError, InterfaceError
 
 #: The encodings that byte-order marks name. The mark of UTF-32 begins with that of UTF-16.
 _MARKS = {
-    "utf-8": (b"\xef\xbb\xbf",),
-    "utf-32": (b"\xff\xfe\0\0", b"\0\0\xfe\xff"),
-    "utf-16": (b"\xff\xfe", b"\xfe\xff"),
+    "utf-8": b"\xef\xbb\xbf",
+    "utf-32-le": b"\xff\xfe\0\0",
+    "utf-32-be": b"\0\0\xfe\xff",
+    "utf-16-le": b"\xff\xfe",
+    "utf-16-be": b"\xfe\xff",
 }
 _DATABASE = b"SQLite format 3\0"
 #: For the error about a file that could not be read: what it is, and what to do with it.
@@ -74,7 +76,12 @@ def require_database(path: Path) -> None:
 
 def marked_encoding(head: bytes) -> str | None:
     """Return the encoding whose byte-order mark begins `head`, if any, for an error to name."""
-    return next((name for name, marks in _MARKS.items() if head.startswith(marks)), None)
+    exact = _marked_with_byte_order(head)
+    return exact and exact.removesuffix("-le").removesuffix("-be")
+
+
+def _marked_with_byte_order(head: bytes) -> str | None:
+    return next((name for name, mark in _MARKS.items() if head.startswith(mark)), None)
 
 
 def refuse_other_kinds(text: str, name: str) -> None:
@@ -116,16 +123,21 @@ def opened_text(path: str | os.PathLike[str], encoding: str | None = None) -> It
         yield text
 
 
-def decoded(data: bytes, name: str, encoding: str | None = None) -> str:
-    """Decode a whole text, as `opened_text` does. `name` stands for it in messages."""
-    with _as_text(io.BufferedReader(io.BytesIO(data), _HEAD_SIZE), name, encoding) as file:
+def decoded(data: bytes, name: str, encoding: str | None = None, *, hint: str | None = None) -> str:
+    """Decode a whole text, as `opened_text` does. `name` stands for it in messages.
+
+    `hint` replaces the advice to name an encoding, for a caller that has no such option.
+    """
+    with _as_text(io.BufferedReader(io.BytesIO(data), _HEAD_SIZE), name, encoding, hint) as file:
         text = file.read()
-    _refuse_nul(text, data, name)
+    _refuse_nul(text, data, name, hint)
     return text
 
 
 @contextmanager
-def _as_text(file: io.BufferedReader[Any], name: str, encoding: str | None) -> Iterator[TextIO]:
+def _as_text(
+    file: io.BufferedReader[Any], name: str, encoding: str | None, hint: str | None = None
+) -> Iterator[TextIO]:
     head = file.peek()  # a pipe can be read only once
     encoding = encoding or "utf-8"
     try:
@@ -133,17 +145,10 @@ def _as_text(file: io.BufferedReader[Any], name: str, encoding: str | None) -> I
     except LookupError:
         raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
 
-    # Encodings such as cp1252 would take the mark for letters, and garble the text silently.
-    marked = marked_encoding(head)
-    if marked and not codecs.lookup(encoding).name.startswith(marked):
-        raise DataError(
-            f"{name} is in {marked.upper()}, not in {encoding.upper()}",
-            hint=f"name its encoding with encoding='{marked}', or save it as {encoding.upper()}",
-        )
-
+    _refuse_other_mark(head, name, encoding, hint)
     try:
         start = head.decode(encoding, "replace")
-        _refuse_nul(start, head, name)
+        _refuse_nul(start, head, name, hint)
         if start.startswith("\ufeff"):
             text.read(1)
         yield text
@@ -154,17 +159,34 @@ def _as_text(file: io.BufferedReader[Any], name: str, encoding: str | None) -> I
             # Python counts from the start of the chunk that it has just read.
             offset = file.tell() - len(error.object) + error.start
             cause = f"it has the byte {error.object[error.start]:#04x} at offset {offset}"
-        raise DataError(f"{name} is not in {encoding.upper()}: {cause}", hint=_HINT) from error
+        message = f"{name} is not in {encoding.upper()}: {cause}"
+        raise DataError(message, hint=hint or _HINT) from error
 
 
-def _refuse_nul(text: str, head: bytes, name: str) -> None:
+def _refuse_other_mark(head: bytes, name: str, encoding: str, hint: str | None) -> None:
+    """Raise `DataError` if a byte-order mark contradicts `encoding`.
+
+    An encoding such as cp1252, or the other byte order, would garble the text silently.
+    """
+    marked, exact = marked_encoding(head), _marked_with_byte_order(head)
+    codec = codecs.lookup(encoding).name.removesuffix("-sig")
+    if not (marked and exact) or codec in (marked, exact):
+        return
+
+    found = exact if codec.startswith(marked) else marked
+    advice = f"name its encoding with encoding='{marked}', or save it as {encoding.upper()}"
+    raise DataError(f"{name} is in {found.upper()}, not in {encoding.upper()}", hint=hint or advice)
+
+
+def _refuse_nul(text: str, head: bytes, name: str, hint: str | None) -> None:
     """Raise `DataError` for NUL: binary files and UTF-16 without a mark may be valid UTF-8."""
     if "\0" in text:
         _refuse_other_files(head, name, "text")
         line = text.count("\n", 0, text.index("\0")) + 1
+        likely = "utf-16-be" if head.startswith(b"\0") else "utf-16-le"
+        advice = hint or f"save it as UTF-8, or name encoding='{likely}'"
         raise DataError(
-            f"{name} contains a NUL character in line {line}",
-            hint="if it is in UTF-16, save it as UTF-8, or name encoding='utf-16-le'",
+            f"{name} contains a NUL character in line {line}", hint=f"if it is in UTF-16, {advice}"
         )
 
 

@@ -18,13 +18,14 @@ from litecli.packages.special.main import (
 )
 from rich import filesize
 
-from dqlite_dbapi import NotSupportedError, Options, snapshot
+from dqlite_dbapi import Error, NotSupportedError, Options, snapshot
 from dqlite_dbapi.cli import member_changes
 from dqlite_dbapi.cli.backup import refuse_link
 from dqlite_dbapi.cli.csv_load.loader import import_csv
+from dqlite_dbapi.cli.exit_status import with_cli_flags
 from dqlite_dbapi.cli.load import csv_from_flags, csv_options, encoding_option
 from dqlite_dbapi.cli.repl.session import ShellSession
-from dqlite_dbapi.cli.sql import script_text
+from dqlite_dbapi.cli.sql import shell_script_text
 from dqlite_dbapi.cli.status import STATES, state_of
 from dqlite_dbapi.sql import Line, script_lines
 
@@ -207,6 +208,8 @@ def _import(executor: ShellSession, arg: str) -> list[Output]:
         result: list[Output] = _csv_import.main(words, standalone_mode=False, obj=executor.options)
     except click.UsageError as error:
         raise click.ClickException(f"{error.format_message()} Usage: {usage}") from error
+    except Error as error:
+        raise click.ClickException(with_cli_flags(error)) from error
     return result
 
 
@@ -222,7 +225,8 @@ def _dump(executor: ShellSession, arg: str) -> list[Output]:
 def _read(executor: ShellSession, arg: str) -> Iterator[tuple[Any, ...]]:
     """Run the statements and commands in a file."""
     (path,) = split_words(arg, ".read FILE", 1)
-    for line, statement in split_script(script_text(Path(path).expanduser().read_bytes(), path)):
+    text = shell_script_text(Path(path).expanduser().read_bytes(), path)
+    for line, statement in split_script(text):
         try:
             yield from executor.run(statement)
         except click.ClickException as error:

@@ -13,7 +13,7 @@ from dqlite_dbapi import Options
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.progress import showing_commits
-from dqlite_dbapi.cli.sql import script_text
+from dqlite_dbapi.cli.sql import shell_script_text
 from dqlite_dbapi.cli.url_argument import UrlCommand, url_argument
 
 #: What litecli raises if Ctrl-C comes while it waits neither for a key nor for a statement.
@@ -32,7 +32,7 @@ def shell(url: Options) -> None:
     Without a terminal, the shell runs the statements and commands on stdin, and stops at the first
     error.
     """
-    text = "" if sys.stdin.isatty() else script_text(sys.stdin.buffer.read(), "stdin")
+    text = "" if sys.stdin.isatty() else shell_script_text(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
 

@@ -44,6 +44,16 @@ def test_mark_is_skipped_if_the_named_encoding_has_a_byte_order(read: Read) -> N
     assert read(f"\ufeff{TEXT}".encode("utf-16-be"), "utf-16-be") == TEXT
 
 
+@pytest.mark.parametrize("family", ["utf-16", "utf-32"])
+@pytest.mark.parametrize(("saved", "named"), [("be", "le"), ("le", "be")])
+def test_other_byte_order_is_refused(read: Read, family: str, saved: str, named: str) -> None:
+    data = f"\ufeff{TEXT}".encode(f"{family}-{saved}")
+    with pytest.raises(DataError, match=f"(?i)is in {family}-{saved}, not in") as caught:
+        read(data, f"{family}-{named}")
+    assert f"encoding='{family}'" in str(caught.value.hint)
+    assert read(data, family) == read(data, f"{family}-{saved}") == TEXT
+
+
 def test_text_may_begin_like_a_compressed_file(read: Read) -> None:
     assert read(b"BZh,size\n", None) == "BZh,size\n"
 
@@ -55,6 +65,7 @@ def test_text_may_begin_like_a_compressed_file(read: Read) -> None:
         (TEXT.encode("utf-32"), None, "is in UTF-32", "encoding='utf-32'"),
         (TEXT.encode("utf-8-sig"), "cp1252", "is in UTF-8, not in CP1252", "encoding='utf-8'"),
         (TEXT.encode("utf-16-le"), None, "NUL character in line 1", "encoding='utf-16-le'"),
+        (TEXT.encode("utf-16-be"), None, "NUL character in line 1", "encoding='utf-16-be'"),
         (TEXT.encode("cp1252"), None, "is not in UTF-8", "encoding='cp1252'"),
         (b"PK\3\4\x14\0\6\0", None, "spreadsheet", "save it as CSV"),
         (b"PK\3\4\x14\0\6\0", "cp1252", "spreadsheet", "save it as CSV"),

@@ -292,6 +292,25 @@ def test_unusable_command_in_a_script_fails_with_one_line(pipe, command, cause):
     assert cause in done.stderr
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_script_in_another_encoding_is_to_be_saved_as_utf8(pipe, tmp_path, encoding):
+    script = tmp_path / "script.sql"
+    script.write_text("SELECT 'Köln';", encoding=encoding)
+    for done in (pipe(script.read_bytes()), pipe(f".read {script}")):
+        assert done.exit_code == exit_status.FAILED
+        assert "save it as UTF-8" in done.stderr
+        assert "encoding" not in done.stderr.replace(str(script), "")
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "cp1252"])
+def test_import_command_advises_an_option_that_it_has(pipe, tmp_path, encoding):
+    file = tmp_path / "cities.csv"
+    file.write_text("id,name\n1,Köln\n", encoding=encoding)
+    assert f"--encoding {encoding}" in pipe(f".import {file} city").stderr
+    done = pipe(f".import --encoding {encoding} {file} city\nSELECT name FROM city;")
+    assert "Köln" in done.stdout, done.stderr
+
+
 def test_import_command_accepts_the_options_of_load(pipe, tmp_path):
     file = tmp_path / "people of may.csv"
     file.write_text("May\nname;size\nAnn;1,5\n", encoding="utf-8")
