@@ -204,6 +204,19 @@ def test_error_messages_escape_control_characters(run, url):
     assert "title" in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("character", "shown", "remedy"),
+    [("\ufeff", r"\ufeff", "utf-8-sig"), ("\u200b", r"\u200b", "remove the invisible character")],
+)
+def test_invisible_character_before_a_url_is_shown(run, url, monkeypatch, character, shown, remedy):
+    monkeypatch.setenv("DQLITE_URL", url)  # the refused URL must not become a statement for it
+    done = run("sql", character + url.replace("://", "://web:hunter2@"), text="SELECT 1")
+    assert done.exit_code == exit_status.USAGE
+    assert f"begins with '{shown}dqlite://' instead of 'dqlite://'" in done.stderr
+    assert remedy in done.stderr
+    assert "hunter2" not in done.stderr
+
+
 def test_script_encoding_is_utf8_or_comes_from_the_flag(run, url):
     script = "CREATE TABLE city (name); INSERT INTO city VALUES ('Köln')"
     for encoding in ("utf-8-sig", "utf-16", "cp1252"):
