@@ -213,7 +213,9 @@ if [ -n "${SQLALCHEMY:-}" ]; then
     lock=$venv/lock.txt
 fi
 # Unlike --constraint, variables also reach pip's isolated builds. A newer pip needs the second one.
-export PIP_CONSTRAINT="$lock" PIP_BUILD_CONSTRAINT="$lock"
+# Each is a list with blanks between its files, so the user's own constraints stay.
+export PIP_CONSTRAINT="${PIP_CONSTRAINT:+$PIP_CONSTRAINT }$lock"
+export PIP_BUILD_CONSTRAINT="${PIP_BUILD_CONSTRAINT:+$PIP_BUILD_CONSTRAINT }$lock"
 pip='-m pip install --no-input --disable-pip-version-check --no-compile --quiet'
 # shellcheck disable=SC2046,SC2086
 "$venv/bin/python" $pip $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 
 import pytest
 from packaging.requirements import Requirement
@@ -50,3 +51,14 @@ def test_lock_has_exact_versions_and_no_address_or_path():
 
 def test_lock_has_the_time_that_make_oldest_needs():
     assert len(re.findall(r"(?m)^# locked at \d{4}-\d\d-\d\dT[\d:]{8}Z$", LOCK)) == 1
+
+
+@pytest.mark.parametrize("own", [[], ["mine.txt"], ["a.txt", "b.txt"]])
+@pytest.mark.parametrize("variable", ["PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"])
+def test_bootstrap_adds_the_lock_to_the_users_constraints(variable, own):
+    script = (PROJECT.parent / ".ci" / "bootstrap.sh").read_text("utf-8")
+    exports = [line for line in script.splitlines() if line.startswith("export PIP_")]
+    command = ["/bin/sh", "-euc", "\n".join(["lock=lock.txt", *exports, f'echo "${variable}"'])]
+    environment = {variable: " ".join(own)} if own else {}
+    printed = subprocess.check_output(command, env=environment, text=True)
+    assert printed.split() == [*own, "lock.txt"]
