@@ -13,7 +13,7 @@ import sqlalchemy as sa
 Tier = enum.Enum("Tier", "bronze silver gold")
 KEY = uuid.UUID(int=2**127 + 0xABC)
 #: SQLAlchemy 2.1 warns of `span * 2` and `-span`, whatever the database.
-SCALES_INTERVALS = pytest.mark.filterwarnings("ignore:Type object .*Interval")
+SCALES_INTERVALS = pytest.mark.filterwarnings("ignore:Type object .* does not include operator")
 
 _VALUES = {
     sa.Column("at", sa.DateTime): (
