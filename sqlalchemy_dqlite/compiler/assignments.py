@@ -7,7 +7,6 @@ value goes into that column", so the compiler gets a copy of the statement that 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from operator import or_
 from typing import Any
 
 from sqlalchemy import BindParameter, ColumnElement, cast, select, true, type_coerce
@@ -37,7 +36,7 @@ def may_need_casts(statement: Element, default: str) -> bool:
             is_alike = isinstance(sql, CLOCKS) and type(sql.type) is type(column.type)
             if not is_alike and _may_be_time(sql):
                 return True
-    return any(any(map(_may_be_time, row.values())) for row in internals.rows_of(statement))
+    return any(map(_may_be_time, [v for row in internals.rows_of(statement) for v in row.values()]))
 
 
 def fitted_statement(scope: Scope, statement: Element, default: str) -> Element:
@@ -62,7 +61,9 @@ def fitted_statement(scope: Scope, statement: Element, default: str) -> Element:
         change |= {column: sql for column, sql in defaults.items() if column.key not in given}
     if not any(changes):
         return statement
-    return internals.with_rows(statement, [*map(or_, rows, changes)])
+    return internals.with_rows(
+        statement, [{**row, **new} for row, new in zip(rows, changes, strict=True)]
+    )
 
 
 def fitted_upsert(scope: Scope, clause: Element) -> Element:
