@@ -45,7 +45,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
 	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network $(if $(named),,ready-disks ready-valgrind) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
+test-all: ready-test ready-network $(if $(named),,ready-disks ready-valgrind ready-postgres) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
@@ -99,7 +99,7 @@ pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian'
 
 ##@ Parts of test-all, earlier releases, and other environments
 
-test-slow: ready-test ready-network ## the tests that CI adds to `make test`: marks slow, root and programs
+test-slow: ready-test ready-network ready-postgres ## the tests that CI adds to `make test`: marks slow, root and programs
 	@$(run) -m pytest -m "($(second)) and not release" $(or $(ARGS),$(spread))
 
 test-release: ready-test ready-network ready-disks ready-valgrind ## the tests that CI leaves out: mark release; one at a time, since some measure time
@@ -108,7 +108,7 @@ test-release: ready-test ready-network ready-disks ready-valgrind ## the tests t
 hazards: ready-test-core ready-network ready-valgrind ## the tests of the C code in members
 	@$(run) -m pytest $(if $(named),,tests/member) -m hazards $(or $(ARGS),$(spread))
 
-programs: ready-test ready-network ## the tests of installs, services, whole programs and large libraries
+programs: ready-test ready-network ready-postgres ## the tests of installs, services, whole programs and large libraries
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
 
 upgrade: ready-test-core ## replace members one by one: those of a release, with a secret, and open ones of another program
@@ -228,7 +228,7 @@ figures: ready-test ready-disks ## the figures of bench, written into the tables
 	@$(run) benchmarks/run.py --page docs/reference/performance.md --page benchmarks/README.md --plots docs/reference/img $(ARGS)
 
 # .ci/bootstrap.sh says what each of these installs.
-ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind)
+ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind postgres)
 .PHONY: $(ready)
 $(ready): ready-%:
 	@sh .ci/bootstrap.sh $*

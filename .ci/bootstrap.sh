@@ -1,10 +1,11 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|disks|valgrind|containers
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|disks|valgrind|postgres|containers
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
 # only installs FUSE's library and the programs that make file systems, `network` only `ip` and
 # `mkfs.ext4`, `disks` only the programs for the benchmark's emulated disks, `valgrind` only that,
+# `postgres` only the server beside which expressions are tested,
 # and `containers` only the programs with which docker.sh installs Debian.
 # Python packages get the versions of .ci/lock.txt.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
@@ -74,6 +75,11 @@ missing_packages() {
     fi
     if [ "$extra" = valgrind ]; then
         command -v valgrind >/dev/null || echo valgrind
+        return
+    fi
+    if [ "$extra" = postgres ]; then
+        can_install || return 0 # the tests then unpack Debian's package
+        ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || echo postgresql
         return
     fi
     if [ "$extra" = containers ]; then
@@ -179,7 +185,7 @@ if [ "$extra" != environment ] && [ "$(uname -s)" != Linux ]; then
     exit 1
 fi
 case $extra in
-browser | outages | network | disks | valgrind | containers)
+browser | outages | network | disks | valgrind | postgres | containers)
     install_packages
     exit 0
     ;;
