@@ -49,6 +49,7 @@ OTHER_TESTS = (
     "tests/*test_*",
     "tests/checkers/*",
     "tests/costs/*",
+    "tests/sqlalchemy/compiler/*",
     "tests/support/postgres.py",
     "benchmarks/*",
 )
