@@ -29,25 +29,17 @@ def may_need_casts(statement: Element, default: str) -> bool:
     """Whether `fitted_statement` has to see a statement. Most have only plain values."""
     if getattr(statement, "select", None) is not None:
         return True
-    for column in internals.target_of(statement).c:
-        generator = getattr(column, default, None)
-        if generator is not None and generator.is_clause_element:
-            sql = generator.arg
-            is_alike = isinstance(sql, CLOCKS) and type(sql.type) is type(column.type)
-            if not is_alike and _may_be_time(sql):
-                return True
+    for column, sql in _sql_defaults(internals.target_of(statement), default).items():
+        is_alike = isinstance(sql, CLOCKS) and type(sql.type) is type(column.type)
+        if not is_alike and _may_be_time(sql):
+            return True
     return any(map(_may_be_time, [v for row in internals.rows_of(statement) for v in row.values()]))
 
 
 def fitted_statement(scope: Scope, statement: Element, default: str) -> Element:
     """Return an INSERT or UPDATE whose values fit; `default` is `default` or `onupdate`."""
     table = internals.target_of(statement)
-    defaults = {
-        column: generator.arg
-        for column in table.c
-        if (generator := getattr(column, default, None)) is not None and generator.is_clause_element
-    }
-    defaults = _fitted(scope, table, defaults)
+    defaults = _fitted(scope, table, _sql_defaults(table, default))
     if getattr(statement, "select", None) is not None:
         return _fitted_select(scope, statement, defaults)
 
@@ -74,6 +66,15 @@ def fitted_upsert(scope: Scope, clause: Element) -> Element:
     return internals.changed(clause, update_values_to_set=values | changes) if changes else clause
 
 
+def _sql_defaults(table: Element, default: str) -> Row:
+    """Return those values of `default` or `onupdate` that are SQL, by their columns."""
+    return {
+        column: generator.arg
+        for column in table.c
+        if (generator := getattr(column, default, None)) is not None and generator.is_clause_element
+    }
+
+
 def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
     """Return an INSERT ... SELECT whose columns fit."""
     names, has_defaults = internals.select_names(insert)
@@ -91,7 +92,7 @@ def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
 
 def _fitted_value(scope: Scope, column: Element, value: Element) -> Element:
     """Return a value that fits its column; that is the very same if it needs no change."""
-    source = scope.kind(value) if isinstance(value, ColumnElement) else None
+    source = scope.kind(value)
     if source not in TIMES or (scope.is_like_file and not is_computed(scope, value)):
         return value
     kind = scope.kind(column)
