@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 import dqlite_dbapi
 from dqlite_dbapi import NotSupportedError
+from dqlite_dbapi.sql.script import advice
 
 pytestmark = pytest.mark.versions
 
@@ -194,9 +195,16 @@ def test_regexp_finds_what_python_finds(single, database):
         assert connection.execute("SELECT 'a1' REGEXP '^[[:alpha:]]\\d$'").fetchone() == (1,)
 
 
-def test_programs_own_unicode_fold_is_not_ignored(connection):
+@pytest.mark.parametrize("name", ["unicode_fold", "numeric_value"])
+def test_programs_own_function_with_the_name_of_ours_is_not_ignored(connection, name):
     with pytest.raises(NotSupportedError, match="new name"):
-        connection.create_function("unicode_fold", 1, str.casefold)
+        connection.create_function(name, 1, str.casefold)
+
+
+def test_errors_about_the_functions_for_decimals_have_a_remedy(connection):
+    with pytest.raises(dqlite_dbapi.OperationalError, match=r"schema cannot use.*round\(\)"):
+        connection.execute("CREATE TABLE amounts (a CHECK (numeric_round(a, 2) = a))")
+    assert "upgrade all members" in advice("no such function: numeric_add")
 
 
 def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connection):
