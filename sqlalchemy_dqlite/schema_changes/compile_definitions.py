@@ -19,6 +19,7 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, parse_column
 from dqlite_dbapi.sql.identifiers import replaced
 
 from .. import internals
+from ..checks.ignored_options import check_server_default
 
 if TYPE_CHECKING:
     from sqlalchemy.schema import SchemaItem
@@ -31,6 +32,7 @@ def compile_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
 
 def compile_added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     """Compile a column as Alembic's ADD COLUMN does, which `@compiles(AddColumn)` may change."""
+    check_server_default(dialect, item)
     sql = str(AddColumn(item.table.name, item).compile(dialect=dialect))
     tokens = single_tokens(sql)
     words = [token.upper for token in tokens]

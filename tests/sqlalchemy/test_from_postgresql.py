@@ -1,4 +1,4 @@
-"""What was written for PostgreSQL takes effect, or gives one warning."""
+"""What was written for PostgreSQL takes effect."""
 
 from __future__ import annotations
 
@@ -125,35 +125,6 @@ def test_a_stored_boolean_default_is_compared_by_its_value(connection, stored, d
     connection.exec_driver_sql(f"CREATE TABLE t (a BOOLEAN DEFAULT {stored})")
     table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Boolean, server_default="false"))
     assert len(differences(connection, table.metadata)) == differs
-
-
-def test_keywords_of_other_dialects_are_warned_of_once(op, caplog):
-    where = sa.text("a > 0")
-    for name in "tu":
-        unique = sa.UniqueConstraint("a", postgresql_nulls_not_distinct=name == "t")
-        op.create_table(name, sa.Column("a", sa.Integer), unique, mysql_engine="InnoDB")
-        op.create_index(f"{name}_part", name, ["a"], unique=True, postgresql_where=where)
-        op.create_index(f"{name}_hash", name, ["a"], postgresql_using="hash", postgresql_include=[])
-        op.create_index(f"{name}_both", name, ["a"], postgresql_where=where, sqlite_where=where)
-    is_for_sqlite = op.get_bind().dialect.name == "sqlite"  # hears only of changed rules
-    assert [message.partition(" has no effect: ")[0] for message in caplog.messages] == [
-        *([] if is_for_sqlite else ["mysql_engine of table t"]),
-        "postgresql_nulls_not_distinct of UniqueConstraint (a)",
-        "postgresql_where of Index t_part",
-        *([] if is_for_sqlite else ["postgresql_using of Index t_hash"]),
-        "postgresql_where of Index u_part",
-    ]
-    assert "dqlite_where" in caplog.messages[-1]
-
-
-def test_ineffective_sequence_or_identity_logs_a_warning(op, caplog):
-    key = sa.Column("id", sa.Integer, sa.Identity(), primary_key=True)
-    op.create_table("t", key, sa.Column("n", sa.Integer, sa.Sequence("s")))
-    op.create_table("u", sa.Column("k", sa.Integer, sa.Identity(start=100), primary_key=True))
-    assert [message.partition(" has no effect: ")[0] for message in caplog.messages] == [
-        "the Sequence of Column n",
-        "the Identity of Column k",
-    ]
 
 
 def test_foreign_key_to_public_is_created_and_one_to_another_schema_warns(connection, op, caplog):
