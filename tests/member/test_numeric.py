@@ -9,6 +9,7 @@ import random
 import struct
 from decimal import ROUND_FLOOR, ROUND_HALF_UP, Context, Decimal, localcontext
 from itertools import product
+from sys import float_info
 
 import pytest
 
@@ -23,7 +24,7 @@ MISMATCH = 20
 INF = math.inf
 LARGEST = 2**63 - 1
 HOSTILE = [
-    None, 0, -0.0, 1, -1, LARGEST, -LARGEST - 1, 2.0**63, -(2.0**63), 5e-324, 1.7976931348623157e308,
+    None, 0, -0.0, 1, -1, LARGEST, -LARGEST - 1, 2.0**63, -(2.0**63), 5e-324, float_info.max,
     INF, -INF, "", ".", "-", "e5", "1e", "1e+", "NaN", "Infinity", "٣", "9" * 37, "9" * 5000,
     "-" + "9" * 37 + "e963", "9" * 37 + "e-1036", "1e999", "1e1000", "1e-1000", "0e99999999999",
     "1e" + "9" * 50, "1e-" + "9" * 50, "0." + "0" * 5000 + "1e5001", b"", b"12", b"\xff" * 9,
@@ -236,9 +237,7 @@ def test_a_constant_keeps_its_digits_for_each_row(raw):
 @pytest.mark.parametrize(("name", "holds"), [("low", operator.ge), ("high", operator.le)])
 def test_bounds_divide_stored_numbers_as_their_decimals_do(raw, chance, name, holds):
     rows = [(random_number(chance), chance.choice([-2, 0, 2, 2, 8, 18])) for _ in range(ROUNDS)]
-    rows += [
-        (str(sign * 2**63 + n), 2) for sign in (1, -1) for n in (-1, 0, 1) if sign == 1 or n >= 0
-    ]
+    rows += [(str(sign * 2**63 + n), 2) for sign in (1, -1) for n in (-1, 0, 1)]
     for limit, scale, bound in results(raw, f"numeric_{name}(column1, column2)", rows):
         near = [math.nextafter(bound, side) for side in (-INF, bound, INF)]
         # As in a column, a whole number of 64 bits is an integer.
@@ -292,7 +291,8 @@ def test_a_sum_of_many_amounts_loses_no_cent(raw):
         ("floordiv(1e999, 2)", INF), ("mod(2.5, 1e999)", 2.5), ("mod(1e999, 2)", None),
         ("abs(-1e999)", INF), ("value(-1e999)", -INF), ("round(1e999, 2)", INF),
         ("read(1e999, 2)", INF), ("low(-1e999, 2)", -INF), ("high(1e999, 2)", INF),
-        ("cast(1e999, NULL, NULL)", INF), ("carry(1e999, 2)", INF), ("store(-1e999, NULL, NULL)", -INF),
+        ("cast(1e999, NULL, NULL)", INF), ("carry(1e999, 2)", INF),
+        ("store(-1e999, NULL, NULL)", -INF),
     ],
 )  # fmt: skip
 def test_infinities_stay_what_they_are(raw, call, expected):
