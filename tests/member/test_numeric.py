@@ -341,6 +341,15 @@ def test_reads_of_a_copy_can_use_them(raw):
     assert raw.read_copy("", "SELECT numeric_sum(numeric_add(0.1, 0.2))") == [(0.3,)]
 
 
+def test_a_concurrent_transaction_that_uses_them_lets_others_write(writers):
+    first = writers.begin()
+    first.execute("UPDATE counter SET n = numeric_store(numeric_add(n, 0.1), 10, 2)")
+    assert first.query("SELECT numeric_sum(n, 2) FROM counter") == [(0.1,)]
+    writers.park()
+    first.execute("COMMIT")
+    assert writers.plain.query("SELECT n FROM counter") == [(0.1,)]
+
+
 def is_announced(raw):
     return json.loads(raw.query("SELECT dqlite_member()")[0][0])["numeric"]
 
