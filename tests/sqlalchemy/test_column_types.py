@@ -203,24 +203,6 @@ def test_computed_columns_are_reflected_with_their_own_text(connection):
 
 
 @pytest.mark.parametrize("kind", [sa.DateTime, sa.TIMESTAMP])
-@pytest.mark.parametrize(("option", "warnings"), [("", 1), ("&timezone=naive", 0)])
-def test_a_dropped_offset_is_warned_of_once(make_engine, caplog, kind, option, warnings):
-    table = table_of(kind(timezone=True), kind)
-    with make_engine(option).begin() as connection:
-        table.create(connection)
-        connection.execute(table.insert(), {"a": MOMENT.replace(tzinfo=timezone.utc), "b": MOMENT})
-        assert not caplog.messages
-        connection.execute(table.insert(), [{"a": MOMENT}, {"a": MOMENT}])
-        assert set(connection.scalars(table.select())) == {MOMENT.replace(tzinfo=None)}
-    assert ["timezone=utc" in message for message in caplog.messages] == [True] * warnings
-
-
-def test_a_dropped_offset_of_a_time_of_day_is_warned_of(connection, caplog):
-    connection.execute(sa.select(sa.literal(MOMENT.timetz(), sa.Time(timezone=True))))
-    assert "drops the offset of 13:00:00-08:00" in caplog.text
-
-
-@pytest.mark.parametrize("kind", [sa.DateTime, sa.TIMESTAMP])
 @pytest.mark.parametrize("is_native", [False, True])
 def test_times_are_stored_as_utc(make_engine, caplog, kind, is_native):
     table = table_of(kind(timezone=True), kind)

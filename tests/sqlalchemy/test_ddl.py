@@ -41,7 +41,8 @@ def table():
 
 def test_columns_are_declared_as_for_sqlite(db, table):
     own = str(CreateTable(table).compile(dialect=db.dialect))
-    assert own == str(CreateTable(table).compile(dialect=sqlite.dialect()))
+    plain = own.replace("/* UTC */ ", "").replace(" AUTOINCREMENT", "")
+    assert plain == str(CreateTable(table).compile(dialect=sqlite.dialect()))
 
 
 def test_values_of_all_column_types_round_trip(db, table):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from datetime import date, datetime, time
 from uuid import UUID
 
@@ -127,16 +128,18 @@ def test_a_stored_boolean_default_is_compared_by_its_value(connection, stored, d
     assert len(differences(connection, table.metadata)) == differs
 
 
-def test_foreign_key_to_public_is_created_and_one_to_another_schema_warns(connection, op, caplog):
+def test_foreign_key_to_public_is_created_but_none_to_another_schema(connection, op, caplog):
     op.create_table("p", sa.Column("id", sa.Integer, primary_key=True))
     op.create_table(
         "t",
         sa.Column("a", sa.Integer, sa.ForeignKey("public.p.id")),
         sa.Column("b", sa.Integer),
-        sa.Column("c", sa.Integer, sa.ForeignKey("billing.p.id")),
     )
     op.create_foreign_key("up", "t", "p", ["b"], ["id"], referent_schema="public")
     keys = sa.inspect(connection).get_foreign_keys("t")
     assert sorted(key["constrained_columns"] for key in keys) == [["a"], ["b"]]
-    (message,) = caplog.messages
-    assert "from t to billing.p is not created" in message
+
+    is_refused = connection.dialect.name != "sqlite"
+    with pytest.raises(sa.exc.CompileError) if is_refused else nullcontext() as caught:
+        op.create_table("u", sa.Column("c", sa.Integer, sa.ForeignKey("billing.p.id")))
+    assert "from u to billing.p cannot be created" in (str(caught.value) if caught else caplog.text)

@@ -76,6 +76,11 @@ def test_bulk_add_assigns_each_object_its_stored_primary_key(session, kind):
 
 
 def test_bulk_insert_fails_rather_than_mismatch_random_rowids(db, session):
+    # Only a table without AUTOINCREMENT goes on after the largest key.
+    create = str(sa.schema.CreateTable(Author.__table__).compile(db))
+    Author.__table__.drop(db)
+    with db.begin() as connection:
+        connection.exec_driver_sql(create.replace(" AUTOINCREMENT", ""))
     session.add(Author(id=2**63 - 1, name="the largest key"))
     session.flush()
     if not db.dialect.insert_executemany_returning:

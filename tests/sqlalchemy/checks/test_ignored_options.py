@@ -167,3 +167,10 @@ def test_keywords_for_storage_are_warned_of_once(op, scheme, caplog):
     assert [message.partition(" has no effect: ")[0] for message in caplog.messages] == (
         ["mysql_engine of table t", "postgresql_using of Index t_hash"] * (scheme == "dqlite")
     )
+
+
+def test_a_limit_for_mysql_is_refused(db):
+    t = sa.table("t", sa.column("a"))
+    for statement in (t.update().values(a=1), t.delete()):
+        with pytest.raises(sa.exc.CompileError, match="mysql_limit has no effect"):
+            statement.with_dialect_options(mysql_limit=10).compile(db)

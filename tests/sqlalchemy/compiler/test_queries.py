@@ -7,6 +7,7 @@ from datetime import date
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import func
+from sqlalchemy.dialects import postgresql
 
 from sqlalchemy_dqlite import insert
 from tests.support.sample_table import SAMPLE
@@ -76,6 +77,9 @@ LACKING = {
     "WITH ORDINALITY": sa.select(ITEMS.table_valued("value", with_ordinality="n")),
     "column list": sa.select(ITEMS.table_valued("value").render_derived()),
     "function that returns a row": sa.select(ITEMS.scalar_table_valued("key")),
+    "DISTINCT ON": (  # SQLAlchemy 2.1 has a new form
+        IDS.ext(postgresql.distinct_on(c.n)) if hasattr(IDS, "ext") else IDS.distinct(c.n)
+    ),
     "DISTINCT of a tuple": sa.select(func.count(sa.tuple_(c.id, c.n).distinct())),
     "sequences": sa.select(sa.Sequence("numbers").next_value()),
     "operator @>": IDS.where(c.doc.op("@>")("{}")),

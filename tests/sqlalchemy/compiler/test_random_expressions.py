@@ -54,8 +54,8 @@ FOREIGN_SPELLINGS = (
 )
 
 
-def new_table(name="sample", *extra):
-    columns = [sa.Column(f"{kind}{n}", TYPES[kind]) for kind in TYPES for n in (0, 1)]
+def new_table(name="sample", *extra, **types):
+    columns = [sa.Column(f"{k}{n}", types.get(k, TYPES[k])) for k in TYPES for n in (0, 1)]
     key = sa.Column("id", sa.Integer, primary_key=True, autoincrement=False)
     return sa.Table(name, sa.MetaData(), key, *columns, *extra)
 
@@ -100,7 +100,10 @@ class Expressions:
 
     def other(self, kind, depth):
         is_constant = self.shapes.random() < 0.5
-        return value(kind, self.constants) if is_constant else self.make(kind, depth)
+        return self.constant(kind) if is_constant else self.make(kind, depth)
+
+    def constant(self, kind):
+        return value(kind, self.constants)
 
     def forms(self, depth):
         def sub(kind):
@@ -152,11 +155,25 @@ class Expressions:
             return ~found if self.shapes.random() < 0.3 else found
         if form == 1 and self.table is not None:
             row = sa.tuple_(first, self.table.c.id)
-            return self.shapes.choice(ORDERS)(row, (value(left, self.constants), 9))
+            return self.shapes.choice(ORDERS)(row, (self.constant(left), 9))
         if form == 2 and not self.in_schema:
-            values = [value(left, self.constants) for _ in range(self.constants.randrange(4))]
+            values = [self.constant(left) for _ in range(self.constants.randrange(4))]
             return first.in_(values) if self.shapes.random() < 0.5 else first.not_in(values)
         return self.shapes.choice(COMPARISONS)(first, self.other(right, depth))
+
+
+class AwareExpressions(Expressions):
+    """The same over a table with aware times, and with aware constants."""
+
+    def constant(self, kind):
+        return in_a_zone(super().constant(kind), self.constants)
+
+
+def in_a_zone(at, chance):
+    if not isinstance(at, datetime):
+        return at
+    zone = timezone(timedelta(minutes=chance.choice([0, 540, -300, 345])))
+    return at.replace(tzinfo=timezone.utc).astimezone(zone)
 
 
 TABLE = new_table()
@@ -205,6 +222,21 @@ def seeds(share):
 def assert_same(connections, query, seed):
     ours, theirs = (each.execute(query).all() for each in connections)
     assert ours == theirs, f"seed {seed}: {query.compile(connections[1])}"
+
+
+def test_aware_times(connection, postgres):
+    """PostgreSQL's session is in UTC. Each value has one of several zones."""
+    table = new_table(moment=sa.DateTime(timezone=True))
+    chance = random.Random(FIRST)
+    rows = [{k: in_a_zone(v, chance) for k, v in row.items()} for row in random_rows(chance, 40)]
+    for each in (connection, postgres):
+        table.create(each)
+        each.execute(table.insert(), rows)
+    for seed in seeds(1):
+        made = AwareExpressions(table, seed)
+        query = sa.select(made.make(made.kind())).select_from(table).order_by(table.c.id)
+        query = query.where(made.make("truth")) if seed % 2 else query
+        assert_same((connection, postgres), query, seed)
 
 
 def test_select_and_where(both):
