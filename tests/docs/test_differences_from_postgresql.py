@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import warnings
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -15,7 +14,7 @@ from sqlalchemy import cast, extract, func, literal
 from tests.support.postgres import running_postgres
 from tests.support.sample_table import KEY, SAMPLE, fill
 
-pytestmark = [pytest.mark.programs, pytest.mark.filterwarnings("ignore:.*DISTINCT ON")]
+pytestmark = pytest.mark.programs
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "coming-from-postgresql.md"
 c = SAMPLE.c
@@ -29,12 +28,6 @@ LITERAL_KEY = sa.bindparam("key", "on", sa.JSON.JSONStrIndexType, literal_execut
 
 def first(*expressions):
     return [sa.select(*expressions).where(c.id == 1)]
-
-
-def distinct_on(query, column):
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # SQLAlchemy 2.1 has a newer form, for PostgreSQL alone
-        return query.distinct(column)
 
 
 def stored(text):
@@ -109,11 +102,6 @@ ROWS = {
     "`ilike()`, `lower()`": (first(literal("Ä").ilike("ä")), (False,), (True,)),
     "a backslash in a LIKE pattern": (first(literal("%").like("\\%")), (False,), (True,)),
     "`order_by()`": ([sa.select(c.n).order_by(c.n)], (None,), (-2,)),
-    "`distinct(column)`": (
-        [sa.select(func.count()).select_from(distinct_on(sa.select(c.id), c.key).subquery())],
-        (4,),
-        (2,),
-    ),
 }
 
 

@@ -69,7 +69,8 @@ def test_booleans_from_csv_are_repaired(connection, declared):
         values[""] = None
     connection.exec_driver_sql(f"CREATE TABLE users (is_admin {declared})")
     connection.exec_driver_sql("INSERT INTO users VALUES (?)", list(zip([*values, "?"])))
-    count, migration = blocks(TOPICS / "upgrade.md", "sql", "python")
+    shown = blocks(TOPICS / "upgrade.md", "sql", "python")
+    count, migration = (each for each in shown if "booleans" in each.test)
     assert connection.exec_driver_sql(count.code).scalar() > 1
 
     correction = "UPDATE users SET is_admin = NULL WHERE is_admin = '?'"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta, timezone
+
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -85,6 +87,17 @@ def sessions_that_get_change_and_commit(site, count):
             with Session(engine) as session:
                 session.get(Item, 1).name = str(number)
                 session.commit()
+
+
+def statements_with_aware_times(site, count):
+    """An engine asks once whether a table's times are UTC."""
+    table = sa.Table("call", sa.MetaData(), sa.Column("at", sa.DateTime(timezone=True)))
+    at = datetime(2027, 1, 5, tzinfo=timezone(timedelta(hours=9)))
+    table.create(engine := site.engine())
+    with engine.connect() as connection, site.measured():
+        for number in range(count):
+            query = sa.select(table.c.at.label(f"at{number}")).where(table.c.at > at)
+            assert connection.scalar(query) is None
 
 
 def commit_new_objects(site, count):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from datetime import datetime
 
 import pytest
@@ -98,3 +99,37 @@ def test_a_script_stores_what_the_run_online_stores(site, url, tmp_path, table, 
     with site.engine.connect() as connection:
         found = connection.scalars(sa.select(COPY.c.at)).all()
     assert found == ([] if hour is None else [datetime(2027, 3, 1, hour)] * 2)
+
+
+#: Types, each with whether a column of it is marked in a table whose times all are.
+KINDS = [(sa.DateTime, True), (sa.TIMESTAMP(timezone=True), True), (sa.Text, False)]
+
+
+def random_change(chance, columns, name):
+    """Return a call for a batch, and apply it to `columns`, which says who is marked."""
+    (kind, is_marked), old = chance.choice(KINDS), chance.choice([None, *columns])
+    form = chance.randrange(4) if old else None
+    if form == 0:
+        del columns[old]
+        return lambda batch: batch.drop_column(old)
+    if form == 1:
+        columns[name] = columns.pop(old)
+        return lambda batch: batch.alter_column(old, new_column_name=name)
+    if form == 2:
+        columns[old] = is_marked
+        return lambda batch: batch.alter_column(old, type_=kind)
+    columns[name] = is_marked
+    return lambda batch: batch.add_column(sa.Column(name, kind, unique=form == 3))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_random_histories_keep_the_marks_and_the_counter(site, seed):
+    chance, columns = random.Random(seed), {"at": True, "s": False}
+    COPY.create(site.engine)
+    for step in range(1, 9):
+        site.script("DELETE FROM t")
+        copy = chance.choice([None, sa.Table("t", sa.MetaData(), autoload_with=site.engine)])
+        call = random_change(chance, columns, f"c{step}")
+        site.batch(call, recreate=chance.choice(["auto", "always"]), copy_from=copy)
+        assert set(marked(site).split()) == {name for name in columns if columns[name]}
+        assert site.rows("INSERT INTO t DEFAULT VALUES RETURNING id") == [(step,)]
