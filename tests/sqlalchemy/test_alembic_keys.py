@@ -235,6 +235,7 @@ def test_foreign_key_warning_is_printed_with_alembics_default_logging_config(
 ):
     """Their env.py switches off all loggers that alembic.ini does not name."""
     fill(make_engine())
+    url += f"{'&' if '?' in url else '?'}foreign_keys=false"
     Migrations(tmp_path, url).add('op.execute("INSERT INTO children0 VALUES (9, 9)")')
     ini = tmp_path / "alembic.ini"
     ini.write_text(ini.read_text().replace("driver://user:pass@localhost/dbname", url))
@@ -351,7 +352,7 @@ def test_foreign_key_check_is_skipped_for_changes_that_cannot_break_keys(family)
 
 @pytest.mark.parametrize("way", [run, run_inside, run_each])
 @pytest.mark.parametrize("last", ["ON", "OFF"])
-@pytest.mark.parametrize("suffix", ["&foreign_keys=true", ""])
+@pytest.mark.parametrize("suffix", ["&foreign_keys=false", ""])
 def test_foreign_keys_pragma_of_a_revision_is_reset_after_the_migration(
     make_engine, way, last, suffix
 ):
@@ -361,7 +362,7 @@ def test_foreign_keys_pragma_of_a_revision_is_reset_after_the_migration(
         script("PRAGMA foreign_keys=OFF", "CREATE TABLE t (n)", f"PRAGMA foreign_keys={last}"),
     )
     with engine.connect() as connection:
-        assert are_on(connection) is bool(suffix)
+        assert are_on(connection) is (not suffix)
 
 
 def test_foreign_keys_pragma_of_env_py_does_not_leak_into_the_pool(make_engine):

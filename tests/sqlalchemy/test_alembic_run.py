@@ -263,7 +263,7 @@ def test_an_autocommit_block_does_not_commit_a_dry_run(db, own_log):
     assert "WARNING" not in own_log.text
 
 
-@blocking
+@pytest.mark.parametrize("scheme", ["sqlite+dqlite"])
 @pytest.mark.parametrize("is_on", [False, True])
 def test_foreign_keys_off_warning_reflects_the_setting_after_the_migration(
     make_engine, own_log, is_on

@@ -135,8 +135,10 @@ def test_unknown_isolation_level_is_refused(make_engine):
     opened.pop().close()
 
 
-@pytest.mark.parametrize(("option", "enforced"), [("", False), ("&foreign_keys=true", True)])
-def test_foreign_keys_are_enforced_only_with_the_url_option(items, make_engine, option, enforced):
+@pytest.mark.parametrize(("option", "enforced"), [("", True), ("&foreign_keys=false", False)])
+def test_foreign_keys_are_enforced_unless_the_url_option_is_false(
+    items, make_engine, option, enforced
+):
     orphan = {"name": "orphan", "parent": 77}
     with make_engine(option).connect() as connection:
         if enforced:

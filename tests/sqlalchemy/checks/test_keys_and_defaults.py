@@ -12,6 +12,7 @@ from tests.support.migrations import run_revisions
 pytestmark = pytest.mark.oldest
 
 KEYS = "sqlalchemy_dqlite.foreign_keys"
+like_a_file = pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
 
 
 @pytest.fixture(params=["dqlite", "dqlite+aio", "sqlite+dqlite", "sqlite+aiodqlite"])
@@ -29,6 +30,7 @@ def count_warnings(caplog):
     return sum(record.name == KEYS for record in caplog.records)
 
 
+@like_a_file
 def test_foreign_keys_that_are_off_are_reported_once(make_engine, caplog):
     """A program switches them on only if the connection is one of `sqlite3`."""
 
@@ -59,6 +61,7 @@ def test_explicit_foreign_keys_setting_suppresses_the_warning(make_engine, caplo
     assert count_warnings(caplog) == 0
 
 
+@like_a_file
 def test_the_check_for_foreign_keys_takes_no_lock(make_engine, caplog):
     make_family(make_engine("&foreign_keys=false"))
     with make_engine("&foreign_keys=false").begin() as writer:
@@ -68,6 +71,7 @@ def test_the_check_for_foreign_keys_takes_no_lock(make_engine, caplog):
     assert count_warnings(caplog) == 1
 
 
+@like_a_file
 def test_foreign_key_added_by_alter_table_warns_that_enforcement_is_off(db, caplog):
     with db.begin() as connection:
         connection.exec_driver_sql('CREATE TABLE t (id INTEGER PRIMARY KEY, " references ")')
