@@ -11,6 +11,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.sql.internal_tables import TOKEN_TABLE
+from dqlite_dbapi.sql.rounding import with_rounding
 from dqlite_node import LocalCluster
 from dqlite_node.cli import upgrade_steps
 from tests.support.logins import OLD
@@ -117,6 +118,12 @@ def test_the_url_decides_what_is_needed(
     assert ([name.split()[0] for name in found], advised) == (names.split(), advice)
     monkeypatch.setenv("DQLITE_URL", target)
     assert steps("-") == (found, advised)
+
+
+def test_a_check_that_is_already_rounded_is_not_named(write, steps):
+    check = with_rounding("CHECK (total = net * 2)", {"net": 2, "total": 2})
+    write(f"CREATE TABLE bill (net NUMERIC(10, 2), total NUMERIC(10, 2), {check})")
+    assert steps() == ({}, [])
 
 
 def test_tables_that_need_nothing_are_not_named(write, steps, url):
