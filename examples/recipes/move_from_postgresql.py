@@ -1,7 +1,7 @@
 """Copy a PostgreSQL database through its SQLAlchemy models, and compare every value afterwards.
 
 Stop the programs that write to PostgreSQL first. Put in your two URLs and the import of your
-models, and keep the options. The manual's "Coming from PostgreSQL" lists what is not copied.
+models, and keep the option. The manual's "Coming from PostgreSQL" lists what is not copied.
 """
 
 import sys
@@ -12,7 +12,7 @@ from models import Base
 
 source = sa.create_engine("postgresql+psycopg://localhost/office", native_inet_types=False)
 # Foreign keys are checked at the end, since a row may refer to a later one.
-target = sa.create_engine("dqlite://127.0.0.1:9001/office?foreign_keys=false&timezone=utc")
+target = sa.create_engine("dqlite://127.0.0.1:9001/office?foreign_keys=false")
 
 
 def order(connection, table):
@@ -23,6 +23,7 @@ def order(connection, table):
         return key or [sa.text("tableoid, ctid")]
     # The order is the same: a rowid is the integer key, or else counts the inserted rows.
     without_rowid = sa.text("SELECT wr FROM pragma_table_list(:name)").bindparams(name=table.name)
+    key = [sa.type_coerce(c, sa.Text) if isinstance(c.type, sa.Enum) else c for c in key]
     return key if connection.scalar(without_rowid) else [sa.text("_rowid_")]
 
 
