@@ -48,8 +48,9 @@ def copy(old, new, table):
         if c.key not in computed:
             keep_null = (sa.bindparam(f"{c.key}__is_null"), sa.null())
             insert = insert.values({c: sa.case(keep_null, else_=sa.bindparam(c.key, type_=c.type))})
-    for rows in read(old, table).partitions():
-        new.execute(insert, [{key: row[key] for key in row if key not in computed} for row in rows])
+    with read(old, table) as result:
+        for rows in result.partitions():
+            new.execute(insert, [{k: row[k] for k in row if k not in computed} for row in rows])
 
 
 def compare(old, new, table, differences):

@@ -1,4 +1,4 @@
-"""Fits a computed time to the column that stores it, as PostgreSQL does.
+"""Fits a computed time or number to the column that stores it, as PostgreSQL does.
 
 A whole time in a `Date` column would make its row unreadable. SQLAlchemy has no hook for "this
 value goes into that column", so the compiler gets a copy of the statement that has casts.
@@ -13,6 +13,8 @@ from sqlalchemy import BindParameter, ColumnElement, cast, select, true, type_co
 from sqlalchemy.types import NullType
 
 from .. import internals
+from . import decimal_assignments
+from .decimal_assignments import may_need_rounding
 from .elements import Element
 from .kinds import DATE, DATETIME, INTERVAL, NUMBERS, TIME, TIMES, is_ordinary
 from .results import is_computed
@@ -29,11 +31,13 @@ def may_need_casts(statement: Element, default: str) -> bool:
     """Whether `fitted_statement` has to see a statement. Most have only plain values."""
     if getattr(statement, "select", None) is not None:
         return True
-    for column, sql in _sql_defaults(internals.target_of(statement), default).items():
+    table = internals.target_of(statement)
+    for column, sql in _sql_defaults(table, default).items():
         is_alike = isinstance(sql, CLOCKS) and type(sql.type) is type(column.type)
-        if not is_alike and _may_be_time(sql):
+        if not is_alike and _may_change(table, column, sql):
             return True
-    return any(map(_may_be_time, [v for row in internals.rows_of(statement) for v in row.values()]))
+    rows = internals.rows_of(statement)
+    return any(_may_change(table, key, value) for row in rows for key, value in row.items())
 
 
 def fitted_statement(scope: Scope, statement: Element, default: str) -> Element:
@@ -62,7 +66,9 @@ def fitted_upsert(scope: Scope, clause: Element) -> Element:
     """Return an ON CONFLICT DO UPDATE whose values fit."""
     table = internals.compiled_statement(scope.compiler).table
     values = dict(clause.update_values_to_set)
-    changes = _fitted(scope, table, values)
+    # SQLAlchemy stores these by parameters that have other names than their columns.
+    given = {key: internals.as_expression(value) for key, value in values.items()}
+    changes = _fitted(scope, table, given, is_upsert=True)
     return internals.changed(clause, update_values_to_set=values | changes) if changes else clause
 
 
@@ -90,8 +96,8 @@ def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
     return internals.with_select(insert, [*values], select(*values.values()).where(true()))
 
 
-def _fitted_value(scope: Scope, column: Element, value: Element) -> Element:
-    """Return a value that fits its column; that is the very same if it needs no change."""
+def _fitted_time(scope: Scope, column: Element, value: Element) -> Element:
+    """Return a time that fits its column; that is the very same if it needs no change."""
     source = scope.kind(value)
     if source not in TIMES or (scope.is_like_file and not is_computed(scope, value)):
         return value
@@ -103,25 +109,35 @@ def _fitted_value(scope: Scope, column: Element, value: Element) -> Element:
     return value
 
 
-def _may_be_time(value: object) -> bool:
+def _column(table: Element, key: Element) -> Element:
+    return table.c.get(key) if isinstance(key, str) else key
+
+
+def _may_change(table: Element, key: Element, value: object) -> bool:
+    if not isinstance(value, ColumnElement) or internals.is_plain_value(value):
+        return False
+    return _may_be_time(value) or may_need_rounding(_column(table, key), value)
+
+
+def _may_be_time(value: Element) -> bool:
     if isinstance(value, BindParameter) and isinstance(value.type, NullType):
         return False  # it gets its column's type
-    return isinstance(value, ColumnElement) and not is_ordinary(value)
+    return not is_ordinary(value)
 
 
-def _fitted(scope: Scope, table: Element, row: Row) -> dict[Any, Any]:
+def _fitted(scope: Scope, table: Element, row: Row, *, is_upsert: bool = False) -> dict[Any, Any]:
     """Return those values of a row that have to change."""
     changes: dict[Any, Any] = {}
     for key, value in row.items():
-        if not _may_be_time(value):
+        if not _may_change(table, key, value):
             continue
-        column = table.c.get(key) if isinstance(key, str) else key
-        fitted = _fitted_value(scope, column, value)
+        column = _column(table, key)
+        fitted = _fitted_time(scope, column, value) if _may_be_time(value) else value
+        fitted = decimal_assignments.fitted(scope, column, fitted)
         if fitted is value:
             continue
         # A parameter of the execution replaces a bare value by its column's name.
-        if not (
-            isinstance(value, BindParameter) and column.key in (scope.compiler.column_keys or ())
-        ):
+        is_bare = isinstance(value, BindParameter) and value.unique and not is_upsert
+        if not (is_bare and column.key in (scope.compiler.column_keys or ())):
             changes[key] = fitted
     return changes

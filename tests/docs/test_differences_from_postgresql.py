@@ -37,12 +37,49 @@ def stored(text):
 
 #: By the subject of each row: statements, the last one's first row here, and on PostgreSQL.
 ROWS = {
-    "`Numeric`": (
-        [sa.select(c.price - Decimal("0.10") < Decimal("0.20")).where(c.id == 2)],
+    "a `Numeric` that plain SQL or 0.7.0 has left inexact": (
+        [
+            sa.text("UPDATE sample SET price = price - 19.69 WHERE id = 1"),
+            sa.select(func.count(c.price.distinct())),
+        ],
+        (3,),
+        (2,),
+    ),
+    "decimals in `text()` and `CreateView`; a division or a function in a CHECK": (
+        [sa.text("SELECT price - 0.10 < 0.20 FROM sample WHERE id = 2")],
         (True,),
         (False,),
     ),
-    "a cast to `Integer`": (first(cast(c.price, sa.Integer)), (19,), (20,)),
+    "a quotient of decimals": (
+        first(c.price / 3),
+        (Decimal("6.663333333333333"),),
+        (Decimal("6.6633333333333333"),),
+    ),
+    "a float or a quotient in a `Numeric` without a scale; `n / 3` of integers": (
+        first(c.n / 3),
+        (Decimal("2.3333333333"),),
+        (Decimal("2.3333333333333333"),),
+    ),
+    "a computed decimal of more than 15 digits": (
+        first(func.max(c.price + 10**16)),
+        (10**16 + 20,),
+        (10**16 + Decimal("19.99"),),
+    ),
+    "a computed decimal whose type is a `TypeDecorator`, or in a UNION that begins with a column": (
+        [sa.union(*first(c.price), *first(c.price * Decimal("0.1"))).order_by("price")],
+        (Decimal("2.00"),),
+        (Decimal("1.999"),),
+    ),
+    "`Numeric(10)`, and a cast to it": (
+        first(cast(c.price, sa.Numeric(10))),
+        (Decimal("19.99"),),
+        (20,),
+    ),
+    "a cast of a `Float`, or of a quotient of integers, to `Integer`": (
+        first(cast(c.n / 4, sa.Integer)),
+        (1,),
+        (2,),
+    ),
     "`round()` of a `Float`": (first(func.round(cast(2.5, sa.Float))), (3,), (2,)),
     "division by zero": (first(c.n / 0), (None,), ERROR),
     "`random()`": (first(func.abs(func.random()) > 1), (True,), (False,)),
@@ -99,7 +136,7 @@ ROWS = {
     ),
     "a text that is no label of an `Enum`": (first(c.tier > "tin"), (None,), ERROR),
     "`like()`": (first(c.word.like("true")), (True,), (False,)),
-    "`ilike()`, `lower()`": (first(literal("Ä").ilike("ä")), (False,), (True,)),
+    "`lower()`, `upper()`, and `ilike()` in a schema": (first(func.lower("Ä")), ("Ä",), ("ä",)),
     "a backslash in a LIKE pattern": (first(literal("%").like("\\%")), (False,), (True,)),
     "`order_by()`": ([sa.select(c.n).order_by(c.n)], (None,), (-2,)),
 }

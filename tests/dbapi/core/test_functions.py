@@ -208,7 +208,7 @@ def test_errors_about_the_functions_for_decimals_have_a_remedy(connection):
 
 
 def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connection):
-    with pytest.raises(NotSupportedError, match=r"ilike=unicode.*new name.*all databases.*REINDEX"):
+    with pytest.raises(NotSupportedError, match=r"ilike\(\).*new name.*all databases.*REINDEX"):
         connection.create_function("lower", 1, str.lower)
     with pytest.raises(NotSupportedError) as caught:
         connection.create_function("unicode_lower", 1, str.lower)

@@ -17,11 +17,15 @@ pytestmark = pytest.mark.oldest
 c = SAMPLE.c
 NOON = datetime(2024, 3, 1, 12)
 OTHER = SAMPLE.alias("other")
+WEIGHT = sa.column("weight", sa.Float)
 ALPHABETICAL = sa.column("state", sa.Enum("a", "b"))
 NOT_NATIVE = sa.column("state", sa.Enum("b", "a", native_enum=False))
 FOR_ALL = [
     sa.select(SAMPLE).where(c.id == 1, c.word.in_(["a"]), c.n.between(1, 2)).order_by(c.at.desc()),
-    sa.select(c.n + 1, c.n * c.price / 2, c.n % 2, -c.n, cast(c.n, sa.String), func.sum(c.price)),
+    sa.select(c.n + 1, c.n * WEIGHT / 2, c.n % 2, -c.n, cast(c.n, sa.String), func.sum(WEIGHT)),
+    sa.select(c.n / c.id, c.n // 2, func.avg(c.n), func.round(c.n / 3), cast(WEIGHT, sa.Integer)),
+    sa.select(c.price, func.max(c.price), c.price * WEIGHT).order_by(c.price),
+    SAMPLE.insert().values(price=1, n=func.coalesce(c.n, 0) * 2),
     sa.select(extract("year", c.at), extract("epoch", c.span), func.date(c.at), func.max(c.at)),
     sa.select(c.day == date(2024, 3, 1), c.span > timedelta(1), c.at.is_(None), c.at > "2024"),
     sa.select(c.at + 3600, c.until - c.at > 60, c.tier == "gold"),
@@ -36,7 +40,8 @@ FOR_SQLITE = [
     sa.select(c.until - c.at, c.day + 1, func.sum(c.span), extract("week", c.at), c.price % 1),
     sa.select(cast(c.word, sa.Boolean), cast(c.word, sa.JSON), c.doc["on"], func.greatest(1, 2)),
     sa.select(c.tier > "gold", func.max(c.tier)).order_by(c.tier).fetch(1),
-    SAMPLE.update().values(day=func.now()),
+    SAMPLE.update().values(day=func.now(), price=c.price * 2, n=c.n * 1.5),
+    sa.select(func.sum(c.price), cast(c.price, sa.Integer)).where(c.price > 1, c.price.in_([1])),
 ]
 
 
