@@ -50,6 +50,11 @@ ROWS = {
         (True,),
         (False,),
     ),
+    "`power()`, `sqrt()` and other functions of decimals": (
+        first(func.power(c.price, 2)),
+        (19.99**2,),
+        (Decimal("399.6001"),),
+    ),
     "a quotient of decimals": (
         first(c.price / 3),
         (Decimal("6.663333333333333"),),
@@ -65,7 +70,7 @@ ROWS = {
         (10**16 + 20,),
         (10**16 + Decimal("19.99"),),
     ),
-    "a computed decimal whose type is a `TypeDecorator`, or in a UNION that begins with a column": (
+    "a computed decimal in a UNION that begins with a column": (
         [sa.union(*first(c.price), *first(c.price * Decimal("0.1"))).order_by("price")],
         (Decimal("2.00"),),
         (Decimal("1.999"),),

@@ -146,10 +146,21 @@ def test_connection_follows_the_leader_between_the_two_kinds(lead, db, is_many):
         assert connection.scalar(select(c.n).where(c.name.ilike("THÉ"))) == 5
 
 
-class TestSchema:
+class TestOurMember:
     @pytest.fixture
     def members(self, single):
         return single
+
+    def test_member_that_announces_no_decimals_still_gets_unicode_fold(self, db):
+        fill(db)
+        with db.connect() as connection:
+            session = connection.connection.driver_connection.executor.session
+            session.description = session.description.replace('"numeric"', '"other"')  # as 0.7.0
+            sent = traced(connection)
+            assert connection.scalar(select(c.price * 3).where(c.name.ilike("THÉ"))) == D(
+                "3000000.6"
+            )
+            assert ["numeric_" in sql for sql in sent] == [False]
 
     def test_query_that_a_program_stores_has_no_function_of_ours(self, db):
         def text(statement):

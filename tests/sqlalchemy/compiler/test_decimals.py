@@ -22,6 +22,9 @@ class Money(sa.TypeDecorator):
     impl = sa.Numeric(10, 2)
     cache_ok = True
 
+    def process_result_value(self, value, dialect):
+        return value if value is None else str(value.normalize())
+
 
 T = sa.Table(
     "t",
@@ -77,6 +80,8 @@ QUERIES = {
     "beside an integer": each(c.n - 2 == select(func.max(OTHER.c.price)).scalar_subquery()),
     "extremes": each(func.least(c.price, D("1.005")), func.greatest(c.price * 3, c.paid)),
     "functions": each(func.floor(c.price), func.ceil(c.price), func.nullif(c.price, THIRTY)),
+    "a decorator": each(c.own * D("0.195"), c.own, func.coalesce(c.own * c.own, 0)),
+    "remainders": each(c.price % D("0.07"), func.mod(c.price, D("0.07")), c.n % D("0.7")),
     "negation": each(-c.price, -(c.price * c.paid)),
     "distinct": select(c.price * 3).where(c.id == 1).distinct(),
     "casts": each(cast(c.paid, sa.Integer), cast(c.price, sa.Float), cast(c.n, sa.Numeric(5, 1))),
@@ -229,7 +234,7 @@ def test_long_result_has_all_its_digits_and_sorts_as_a_number(drifted):
     product = c.paid * D("1234567890.123456789012")
     assert drifted.scalar(select(product).where(c.id == 2)) == D("3086419725.30864197253")
     named = select(c.id, sa.case((c.id == 1, product), else_=10**10 * c.id).label("x"))
-    for key in ("x", sa.text("2")):
+    for key in ("x", sa.text("2"), sa.column("x")):
         assert drifted.scalars(named.order_by(key)).all() == [1, 2, 3]
 
 
