@@ -238,6 +238,47 @@ def test_long_result_has_all_its_digits_and_sorts_as_a_number(drifted):
         assert drifted.scalars(named.order_by(key)).all() == [1, 2, 3]
 
 
+def test_copy_of_a_long_result_is_a_number(drifted):
+    query = select((c.paid * D("1234567890.123456789012")).label("x")).where(c.id == 2)
+    text = query.compile(drifted, compile_kwargs={"literal_binds": True})
+    drifted.exec_driver_sql(f"CREATE TABLE copy AS {text}")
+    assert drifted.exec_driver_sql("SELECT x FROM copy").scalar() == 3086419725.30864197253
+
+
+def test_upsert_of_many_rows_rounds_each_value(drifted):
+    rows = insert(T).values(price=sa.bindparam("given"))
+    upsert = rows.on_conflict_do_update(["id"], set_={"price": c.price + rows.excluded.price})
+    given = [{"id": n, "given": D("0.475"), "paid": D("0.465")} for n in (1, 4, 5)]
+    found = drifted.execute(upsert.returning(c.id, c.price * 3, c.paid * 3), given)
+    new = D("1.44"), D("1.41")
+    assert sorted(found) == [(1, D("2.34"), D("0.90")), (4, *new), (5, *new)]
+
+
+def test_orm_rounds_the_columns_of_a_parent_table(connection):
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Parent(Base):
+        __tablename__ = "parent"
+        id = sa.Column(sa.Numeric(5, 1), primary_key=True)
+        amount = sa.Column("net (%)", sa.Numeric(10, 2))
+
+    class Child(Parent):
+        __tablename__ = "child"
+        id = sa.Column(sa.ForeignKey("parent.id"), primary_key=True)
+        tax = sa.Column(sa.Numeric(10, 1))
+
+    Base.metadata.create_all(connection)
+    keys = D("0.1"), D("0.2")
+    with orm.Session(connection) as session:
+        session.execute(sa.insert(Child), [{"id": n, "amount": 0.475, "tax": 0.25} for n in keys])
+        session.execute(sa.update(Child), [{"id": keys[0], "amount": D("0.465"), "tax": 0.15}])
+        session.get(Child, keys[1]).tax = Child.tax * D("0.5")
+        session.flush()
+    rows = connection.exec_driver_sql("SELECT * FROM parent JOIN child USING (id) ORDER BY id")
+    assert rows.all() == [(0.1, 0.47, 0.2), (0.2, 0.48, 0.2)]
+
+
 def test_days_times_a_rate_are_exact(drifted):
     days = sa.literal(date(2027, 3, 4)) - sa.literal(date(2027, 3, 1))
     assert drifted.scalars(ids(days * c.price == D("0.90"))).all() == [1]
