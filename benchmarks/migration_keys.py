@@ -1,4 +1,4 @@
-"""`python benchmarks/migration_keys.py [PARENTS]`: what `foreign_keys=true` costs a migration.
+"""`python benchmarks/migration_keys.py [PARENTS]`: what foreign keys cost a migration.
 
 Eight tables refer to the parents, each with an eighth as many rows. A revision deletes one parent,
 and then runs one step. The figures are seconds of the member's processor time: for the step, and

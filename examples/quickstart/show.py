@@ -63,10 +63,10 @@ def run(console: Console, *, keep: bool) -> None:
 
 
 def cluster_url(addresses: Sequence[str]) -> str:
-    """`dqlite://h1:p/quickstart?foreign_keys=true&host=h2:p&host=h3:p`; one host would do."""
+    """`dqlite://h1:p/quickstart?host=h2:p&host=h3:p`; one host would do."""
     first, *others = addresses
-    hosts = "".join(f"&host={other}" for other in others)
-    return f"dqlite://{first}/quickstart?foreign_keys=true{hosts}"
+    hosts = "&".join(f"host={other}" for other in others)
+    return f"dqlite://{first}/quickstart?{hosts}"
 
 
 def use_tables(report: Report, engine: Engine, countries: list[Country]) -> None:

@@ -10,7 +10,7 @@ from typing import Annotated
 import pytest
 from fastapi import Depends, FastAPI
 from fastapi.testclient import TestClient
-from sqlalchemy import make_url, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 app = FastAPI()
@@ -28,8 +28,7 @@ async def add_book(session: Annotated[AsyncSession, Depends(get_session)]):
 
 @pytest.fixture(scope="session")
 def engine(dqlite_session_url):
-    options = {"foreign_keys": "true", "timezone": "utc"}
-    engine = create_async_engine(make_url(dqlite_session_url).update_query_dict(options))
+    engine = create_async_engine(dqlite_session_url)
 
     async def create_tables():
         async with engine.begin() as connection:
