@@ -200,6 +200,8 @@ def test_plain_libdqlite_member_is_accepted_unless_too_old(peer, is_old):
         request = connection.recv(65536)  # none, if the driver has found the greeting too slow
         assert b"read_uncommitted" in request or not request
         connection.sendall((RESULT if is_old else failure(23, "not authorized")) + RESULT)
+        if request and not is_old and connection.recv(65536):  # for tables that replace rows
+            connection.sendall(message(7, struct.pack("<Q", 1) + text("sql") + b"\xff" * 8))
 
     if is_old:
         with pytest.raises(NoLeader) as caught:

@@ -85,3 +85,26 @@ def test_table_or_literal_named_like_an_overridden_function_is_allowed(members, 
             assert connection.execute("SELECT a FROM log").fetchall() == [("log(2)",)]
             with pytest.raises(NotSupportedError, match="function 'log'"):
                 connection.execute('SELECT * FROM log JOIN main.log AS b ON "log"/**/(b.a)')
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
+def test_replace_and_drop_table_keep_child_rows(members, database, first):
+    with closing(connect(members, database, autocommit=True)) as connection:
+        connection.executescript("""
+            CREATE TABLE p (id INTEGER PRIMARY KEY ON CONFLICT REPLACE, up REFERENCES p);
+            CREATE TABLE c (p REFERENCES p ON DELETE CASCADE);
+            INSERT INTO p VALUES (1, NULL), (2, 1); INSERT INTO c VALUES (2);
+        """)
+
+    with closing(connect(members, database, autocommit=True)) as connection:
+        connection.executor.replacing.names.clear()  # as in another process
+        connection.executor.session.drop()
+        connection.execute(first)
+        for sql in "INSERT INTO p VALUES (2, 1)", "REPLACE INTO p VALUES (2, 1)", "DROP TABLE p":
+            with pytest.raises(IntegrityError, match="rows of c refer to it"):
+                connection.execute(sql)
+        connection.executemany("REPLACE INTO p VALUES (?, 1)", [(3,), (3,), (4,)])
+        connection.commit()
+        assert connection.execute("DELETE FROM c").rowcount == 1
+        connection.execute("DROP TABLE p")
+        assert connection.execute("PRAGMA foreign_keys").fetchone() == (1,)

@@ -46,7 +46,7 @@ class Shop:
 
     def __init__(self, cluster, database, schema=SCHEMA, mistake="DELETE FROM item"):
         self.url = f"dqlite://{','.join(cluster.addresses)}/{database}"
-        with closing(dqlite_dbapi.connect(self.url, autocommit=True)) as db:
+        with closing(dqlite_dbapi.connect(self.url, autocommit=True, foreign_keys=True)) as db:
             db.executescript(schema)
             with db.transaction():
                 for statement in mistake.split(";"):

@@ -180,7 +180,8 @@ def try_example(seed, db, subject, reference):
 
 
 @pytest.mark.timeout(max(120, EXAMPLES))
-def test_a_batch_changes_what_it_names_and_nothing_else(db, members, database):
+def test_a_batch_changes_what_it_names_and_nothing_else(make_engine, members, database):
+    db = make_engine("&foreign_keys=false")  # a random key may have no parent
     outcomes = Counter()
     subject, reference = (
         dqlite_dbapi.connect(members.addresses, name, autocommit=True)
@@ -274,7 +275,8 @@ def release(engine, *upgrades):
 
 @pytest.mark.timeout(max(120, EXAMPLES))
 @pytest.mark.filterwarnings("ignore::UserWarning", "ignore::sqlalchemy.exc.SAWarning")
-def test_random_migration_history_gives_the_same_result_as_on_sqlite(db, caplog):
+def test_random_migration_history_gives_the_same_result_as_on_sqlite(make_engine, caplog):
+    db = make_engine("&foreign_keys=false")  # as on the file
     caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
     plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
     outcomes = Counter()
