@@ -57,7 +57,7 @@ class Site:
         self._loop = stack.enter_context(LoopThread()) if is_asyncio else None
         self._url = f"dqlite://{self._proxy.address}/{self.database}?{_PATIENT}"
         scheme = "dqlite+aio" if is_asyncio else "dqlite"
-        self.engine_url = self._url.replace("dqlite", scheme, 1) + "&foreign_keys=true"
+        self.engine_url = self._url.replace("dqlite", scheme, 1)
 
     def prepare(self, *statements: str) -> None:
         """Run statements in one transaction, past the proxy."""
