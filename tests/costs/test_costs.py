@@ -77,6 +77,7 @@ COSTS = [
     Cost(orm.sessions_that_get, FEW, connections=flat(0), requests=linear(1), **NO_COMMIT),
     Cost(orm.sessions_that_get_change_and_commit, FEW, connections=flat(0), requests=linear(3), **SMALL_COMMITS),
     Cost(orm.statements_with_aware_times, FEW, requests=linear(1, plus=1), **NO_COMMIT),
+    Cost(orm.searches_for_the_text_of_a_uuid, FEW, requests=linear(1, plus=1), **NO_COMMIT),
     Cost(orm.commit_new_objects, ROWS, requests=flat(2), **ROWS_IN_ONE_COMMIT),
     Cost(orm.commit_new_objects_with_keys, ROWS, requests=flat(3), **ROWS_IN_ONE_COMMIT),
     Cost(orm.commit_changed_objects, ROWS, requests=flat(4), **ROWS_IN_ONE_COMMIT),

@@ -100,6 +100,15 @@ def statements_with_aware_times(site, count):
             assert connection.scalar(query) is None
 
 
+def searches_for_the_text_of_a_uuid(site, count):
+    """An engine asks once whether a column ignores letter case."""
+    table = sa.Table("ticket", sa.MetaData(), sa.Column("code", sa.Uuid(as_uuid=False)))
+    table.create(engine := site.engine())
+    with engine.connect() as connection, site.measured():
+        for _ in range(count):
+            assert connection.scalar(table.select().where(table.c.code == "ab" * 16)) is None
+
+
 def commit_new_objects(site, count):
     items = [Item(name=str(number)) for number in range(count)]
     with Session(_used_engine(site), expire_on_commit=False) as session:

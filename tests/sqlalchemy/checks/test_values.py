@@ -6,6 +6,7 @@ import enum
 import io
 import math
 from datetime import date
+from decimal import Decimal
 from uuid import UUID
 
 import pytest
@@ -132,7 +133,7 @@ def test_each_way_to_write_refuses_an_unfit_value(connection, name):
     ("kind", "values"),
     [
         (sa.Integer, ["1.5", "1,000", "1_000", "0x10", "١٢", "9" * 19, "1e99999999", "nan"]),
-        (sa.Integer, [math.nan, math.inf, b"1", date(2026, 1, 5)]),
+        (sa.Integer, [math.nan, math.inf, 1e30, b"1", date(2026, 1, 5)]),
         (sa.Double, [math.nan, "nan"]),
         (sa.Uuid(as_uuid=False), ["", "None", f"{TOKEN}0", f"{TOKEN}\n", "g" * 32]),
         (STATE, ["", "PAID"]),
@@ -150,6 +151,7 @@ def test_the_error_names_the_value(connection, kind, values):
     ("kind", "given", "stored"),
     [
         (sa.Integer, [" -12 ", "+7", "12.0", "1e3", 3.0, True], [-12, 7, 12, 1000, 3, 1]),
+        (sa.Integer, [2418.75, 2.5, Decimal("2.5"), Decimal("-0.5")], [2419, 2, 3, -1]),
         (sa.Float, [math.inf, 2, "1.5"], [math.inf, 2, 1.5]),
         (sa.Uuid(as_uuid=False), [TOKEN.upper(), UUID(TOKEN).hex], [TOKEN, TOKEN]),
         (sa.Enum(Color, values_callable=lambda _: "rb"), ["r", Color.BLUE], [*Color]),

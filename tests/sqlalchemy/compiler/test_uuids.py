@@ -56,6 +56,12 @@ def test_a_new_column_ignores_case_in_keys_joins_and_order(connection, plan):
     assert compare_metadata(MigrationContext.configure(connection), metadata) == []
 
 
+def test_a_new_column_lets_its_index_give_the_order(connection, plan):
+    metadata.create_all(connection)
+    query = posts.select().where(posts.c.user == KEYS[0]).order_by(sa.text("rowid DESC"))
+    assert "TEMP B-TREE" not in plan(query)
+
+
 def test_the_collation_comes_and_goes_with_the_type(old):
     op = Operations(MigrationContext.configure(old))
     count = sa.text("SELECT count(*) FROM users WHERE id = lower(id)")

@@ -71,7 +71,17 @@ def test_a_script_keeps_the_mark_and_fails_before_it_would_add_one(site):
     site.script(f"DROP TABLE t; {OLD}")
     with pytest.raises(sa.exc.DBAPIError, match=r"t\.at has times of an unknown zone"):
         site.offline(recreate="always", copy_from=COPY)
+    with pytest.raises(sa.exc.DBAPIError, match="unknown zone"):
+        site.offline(add)
     site.offline(convert, copy_from=COPY)
+    site.offline(add)
+    assert marked(site) == "at more"
+
+
+def test_a_conversion_marks_its_column_also_while_the_url_keeps_local_times(site, make_engine):
+    site.script(OLD)
+    site.engine = make_engine("&timezone=naive")
+    site.batch(convert)
     assert marked(site) == "at"
 
 
