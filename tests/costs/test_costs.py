@@ -68,6 +68,17 @@ COSTS = [
     Cost(scripts.batch, (127, 1000), requests=linear(1 / 126, plus=2), **ROWS_IN_ONE_COMMIT),
     Cost(scripts.batch_in_an_open_transaction, (12, 126, 127, 1000), requests=linear(1 / 126, plus=2), **NO_COMMIT),
 
+    # REPLACE and DROP TABLE, with the check for child rows
+    Cost(scripts.first_replace, (1,), requests=flat(5), **ONE_COMMIT),
+    Cost(scripts.autocommit_replaces, FEW, requests=linear(1), **EACH_COMMITS),
+    Cost(scripts.replace_and_commit, FEW, requests=linear(2), **EACH_COMMITS),
+    Cost(scripts.concurrent_replace_and_commit, FEW, requests=linear(4), **EACH_COMMITS),
+    Cost(scripts.batch_of_replaces, (12, 125), requests=flat(1), **ONE_COMMIT),
+    Cost(scripts.autocommit_replaces_of_a_parent, FEW, requests=linear(6), **EACH_COMMITS),
+    Cost(scripts.replaces_of_a_parent_in_a_transaction, FEW, requests=linear(3, plus=3), **ONE_COMMIT),
+    Cost(scripts.script_of_replaces, (10, 100), requests=flat(8), **ONE_COMMIT),
+    Cost(scripts.drop_table_and_commit, FEW, requests=linear(4), **EACH_COMMITS),
+
     # The driver's pool
     Cost(scripts.fill_a_pool, CLIENTS, connections=linear(1), requests=linear(3), **NO_COMMIT),
     Cost(scripts.pooled_queries, FEW, connections=flat(0), requests=linear(1), **NO_COMMIT),

@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from dqlite_dbapi.core.child_rows.catalog import Key
-from dqlite_dbapi.core.child_rows.steps import (
-    Run,
-    Runner,
-    ask,
-    restore,
-    send_sql,
-    then,
-)
+from dqlite_dbapi.core.child_rows.steps import Run, between
+from dqlite_dbapi.core.commit_outcome import OutcomeTracker
 from dqlite_dbapi.core.rows import Reply
 from dqlite_dbapi.errors import IntegrityError
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql.identifiers import literal
-from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.sql.tokenizer import quoted
 
-_TRIGGER = "dqlite_keeps_children_{}"
+#: Not CREATE TEMP TRIGGER, after which no transaction of the session would be concurrent again.
+_TRIGGER = "temp.dqlite_keeps_children_{}"
 _REFUSAL = "cannot replace a row of "
 _REPLACE_HINT = (
     "REPLACE deletes the old row first. Write an upsert: INSERT ... ON CONFLICT DO UPDATE, or"
@@ -30,17 +23,13 @@ _REPLACE_HINT = (
 )
 
 
-def with_triggers(executor: Runner, keys: Sequence[Key], run: Run) -> Flow[Reply]:
+def with_triggers(executor: OutcomeTracker, keys: Sequence[Key], run: Run) -> Flow[Reply]:
     """Run a write while temporary triggers keep the actions of `keys` from reaching a row."""
     names = [_TRIGGER.format(number) for number in range(len(keys))]
-
-    def create_and_run() -> Flow[Reply]:
-        yield from ask(executor, partial(send_sql, sql=";".join(map(_trigger, names, keys))))
-        return (yield from run())
-
-    drops = [lookup(f"DROP TRIGGER IF EXISTS temp.{name}") for name in names]
+    create = ";".join(map(_trigger, names, keys))
+    drop = ";".join(f"DROP TRIGGER IF EXISTS {name}" for name in names)
     try:
-        return (yield from then(executor, create_and_run(), partial(restore, executor, drops)))
+        return (yield from between(executor, create, run, drop))
     except IntegrityError as error:
         if error.message.startswith(_REFUSAL):
             error.hint = _REPLACE_HINT
@@ -61,6 +50,6 @@ def _trigger(name: str, key: Key) -> str:
     )
     refusal = f"SELECT RAISE(ABORT, {literal(message)})"
     return (
-        f"CREATE TEMP TRIGGER {name} BEFORE {event} ON {quoted(key.schema)}.{quoted(key.child)}"
+        f"CREATE TRIGGER {name} BEFORE {event} ON {quoted(key.schema)}.{quoted(key.child)}"
         f" WHEN {condition} BEGIN {refusal}; END"
     )

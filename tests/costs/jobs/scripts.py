@@ -4,6 +4,7 @@ from __future__ import annotations
 
 TABLE = "CREATE TABLE item (id INTEGER PRIMARY KEY, name TEXT)"
 INSERT = "INSERT INTO item (name) VALUES (?)"
+REPLACE = "REPLACE INTO item VALUES (1, ?)"
 COUNT = "SELECT count(*) FROM item"
 
 
@@ -114,6 +115,70 @@ def script_in_a_transaction(site, statements):
     with site.measured():
         db.executescript(f"BEGIN; {inserts} COMMIT")
     assert db.execute(COUNT).fetchall() == [(statements,)]
+
+
+def replaces(site, count, *, has_children=False, commits_each=True, **options):
+    db = used_connection(site, **options)
+    if has_children:
+        db.execute("CREATE TABLE note (item REFERENCES item ON DELETE CASCADE)")
+        db.commit()
+    db.execute(REPLACE, ["first"])
+    db.commit()
+    with site.measured():
+        for number in range(count):
+            db.execute(REPLACE, [number])
+            if commits_each:
+                db.commit()
+        db.commit()
+
+
+def first_replace(site, _size):
+    db = used_connection(site, autocommit=True)
+    with site.measured():
+        db.execute(REPLACE, ["tea"])
+
+
+def autocommit_replaces(site, count):
+    replaces(site, count, autocommit=True)
+
+
+def replace_and_commit(site, count):
+    replaces(site, count)
+
+
+def concurrent_replace_and_commit(site, count):
+    replaces(site, count, begin="concurrent")
+
+
+def autocommit_replaces_of_a_parent(site, count):
+    replaces(site, count, has_children=True, autocommit=True)
+
+
+def replaces_of_a_parent_in_a_transaction(site, count):
+    replaces(site, count, has_children=True, commits_each=False)
+
+
+def script_of_replaces(site, statements):
+    db = used_connection(site)
+    db.executescript("CREATE TABLE note (item REFERENCES item ON DELETE CASCADE)")
+    with site.measured():
+        db.executescript("REPLACE INTO item VALUES (1, 'tea');" * statements)
+
+
+def batch_of_replaces(site, statements):
+    db = used_connection(site)
+    db.execute_batch([(REPLACE, ["first"])])
+    with site.measured():
+        db.execute_batch([(REPLACE, ["tea"])] * statements)
+
+
+def drop_table_and_commit(site, count):
+    db = used_connection(site)
+    db.executescript("".join(f"CREATE TABLE t{number} (a);" for number in range(count)))
+    with site.measured():
+        for number in range(count):
+            db.execute(f"DROP TABLE t{number}")
+            db.commit()
 
 
 def batch(site, statements):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 
 import pytest
 
@@ -330,8 +331,9 @@ def test_requests_are_added_only_for_what_may_remove_rows(connection, requests):
 
     assert count("INSERT INTO cache VALUES (replace('a', 'a', 'b'), 1)") == 1
     assert count("UPDATE product SET name = 'REPLACE INTO'") == 1
-    assert count("REPLACE INTO cache VALUES (1, 1)") == 2
-    assert count(*["REPLACE INTO cache VALUES (1, 1)"] * 20) == 22
+    assert count("REPLACE INTO cache VALUES (1, 1)") == 4
+    assert count("REPLACE INTO cache VALUES (1, 1)") == 1
+    assert count(*["REPLACE INTO cache VALUES (1, 1)"] * 20) == 20
 
 
 def test_replace_leaves_a_transaction_concurrent(connect):
@@ -342,6 +344,176 @@ def test_replace_leaves_a_transaction_concurrent(connect):
         second.execute("REPLACE INTO cache VALUES (?)", (key + 10,))
     first.commit()
     second.commit()
+
+
+def test_a_checked_replace_leaves_later_transactions_concurrent(connect):
+    first, second = (connect(begin="concurrent", busy_timeout=2) for _ in range(2))
+    fill(first).execute("REPLACE INTO product VALUES (2, 'new')")
+    first.commit()
+    first.execute("INSERT INTO product VALUES (3, '')")
+    second.execute("INSERT INTO product VALUES (4, '')")
+    second.commit()
+    first.commit()
+
+
+def run_behind(writer, requests, call):
+    """Run `call` in a thread, and commit `writer` when it has stopped sending; return its error."""
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(call)
+        seen = -1
+        while not result.done() and seen != len(requests):
+            seen = len(requests)
+            with suppress(TimeoutError):
+                result.exception(0.1)
+        writer.commit()
+        return result.exception()
+
+
+@pytest.fixture
+def pair(single, database):
+    """Open a blocking writer, and a second connection that another thread may use."""
+    with ExitStack() as stack:
+
+        def open_two(**options):
+            return [
+                stack.enter_context(closing(dqlite_dbapi.connect(single.addresses, database, **kw)))
+                for kw in ({}, options)
+            ]
+
+        yield open_two
+
+
+@pytest.mark.parametrize(
+    "last",
+    ["REPLACE INTO product SELECT 2, 'new'", "REPLACE INTO cache SELECT 1", "DROP TABLE cache"],
+)
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ["BEGIN", "SELECT 1"],
+        ["BEGIN", "PRAGMA defer_foreign_keys = ON"],
+        ["BEGIN /*concurrent*/ DEFERRED"],
+        ["CREATE TEMP TABLE stage (k)", "COMMIT", "BEGIN"],
+    ],
+    ids=" ".join,
+)
+def test_an_innocent_statement_waits_for_another_writer(pair, requests, steps, last):
+    writer, job = pair()
+    fill(writer).executescript("CREATE TABLE cache (k INTEGER PRIMARY KEY)")
+    for sql in steps:
+        job.execute(sql)
+    writer.execute("INSERT INTO product VALUES (9, '')")
+    assert run_behind(writer, requests, lambda: job.execute(last)) is None
+    job.commit()
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("options", [{}, {"autocommit": True}, {"begin": "concurrent"}], ids=str)
+def test_a_key_that_is_added_during_the_wait_counts(pair, requests, way, options):
+    writer, job = pair(**options)
+    writer.executescript("""
+        CREATE TABLE product (id INTEGER PRIMARY KEY, name); CREATE TABLE review (old);
+    """)
+    WAYS[way](job, REPLACE)
+    job.commit()
+    writer.execute("ALTER TABLE review ADD product REFERENCES product ON DELETE CASCADE")
+    writer.execute("INSERT INTO review VALUES (0, 1)")
+
+    error = run_behind(writer, requests, lambda: WAYS[way](job, REPLACE))
+    assert isinstance(error, IntegrityError)
+    job.commit()
+    assert reviews(writer) == [(0, 1)]
+
+
+def test_an_adapter_runs_once_if_the_schema_has_changed(connect):
+    class Once:
+        def __init__(self):
+            self.values = ["first"]
+
+        def __conform__(self, _):
+            return self.values.pop()
+
+    connection = connect(autocommit=True)
+    connection.execute("CREATE TABLE cache (k PRIMARY KEY)")
+    for number in range(2):
+        connection.execute("REPLACE INTO cache VALUES (?)", (Once(),))
+        connect(autocommit=True).execute(f"CREATE TABLE t{number} (a)")
+    assert connection.execute_batch([("REPLACE INTO cache VALUES (?)", (Once(),))]) == [(1, 3)]
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_a_known_table_gives_the_usual_results_and_errors(connect, autocommit):
+    connection = connect(autocommit=autocommit)
+    connection.executescript("CREATE TABLE cache (k INTEGER PRIMARY KEY CHECK (k < 9), v)")
+    sql = "REPLACE INTO cache VALUES (?, ?)"
+    for key in 1, 2, 1:
+        cursor = connection.execute(sql, (key, None))
+        assert (cursor.rowcount, cursor.lastrowid) == (1, key)
+        connection.commit()
+    connection.execute("REPLACE INTO cache VALUES (3, changes())")
+    connection.commit()
+    assert connection.execute("SELECT v FROM cache WHERE k = 3").fetchall() == [(1,)]
+    assert connection.total_changes == 4
+
+    with pytest.raises(dqlite_dbapi.DataError, match="parameter 2 "):
+        connection.execute(sql, (1, 2**70))
+    with pytest.raises(IntegrityError, match="CHECK") as raised:
+        connection.execute_batch([(sql, (1, 1)), (sql, (9, 1))])
+    assert raised.value.hint == "statement 2 of the batch"
+    with pytest.raises(IntegrityError, match="CHECK"):
+        connection.execute(sql, (9, 1))
+
+
+@pytest.mark.parametrize(
+    ("sql", "values"),
+    [
+        ("REPLACE INTO product (nope) VALUES (1)", ()),
+        ("REPLACE INTO product VALUES (2, ?)", (2**70,)),
+    ],
+)
+def test_a_replace_that_cannot_run_keeps_no_lock(connect, sql, values):
+    connection = fill(connect())
+    with pytest.raises(dqlite_dbapi.DatabaseError):
+        connection.execute(sql, values)
+    connect(autocommit=True, busy_timeout=0).execute("DELETE FROM review")
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+def test_rows_before_a_broken_deferred_key_are_committed(connect, is_script):
+    connection = fill(connect(autocommit=True))
+    connection.execute(
+        "ALTER TABLE product ADD up REFERENCES product DEFERRABLE INITIALLY DEFERRED"
+    )
+    before = connection.total_changes
+    sql, rows = "REPLACE INTO product VALUES (%s, '', %s)", [(3, 1), (4, 1), (5, 99), (6, 1)]
+    script = partial(connection.executescript, ";".join(sql % row for row in rows))
+    many = partial(connection.executemany, sql % ("?", "?"), rows)
+    with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
+        (script if is_script else many)()
+    assert connection.execute("SELECT id FROM product WHERE id > 2").fetchall() == [(3,), (4,)]
+    assert connection.total_changes == before + 2
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("sql", ["REPLACE INTO product VALUES (2, 'new')", "DROP TABLE review"])
+def test_each_added_request_is_retried_in_a_new_session(connect, monkeypatch, sql, autocommit):
+    connection = fill(connect(autocommit=autocommit))
+    connection.execute("ANALYZE")  # after which it knows nothing of the schema
+    connection.commit()
+    begin = Session._begin
+    seen = set()
+
+    def fail_once(session, message):
+        if message not in seen and not any(word in message for word in (b"COMMIT", b"ROLLBACK")):
+            seen.add(message)
+            raise dqlite_dbapi.NotLeader("the member is not the leader")
+        begin(session, message)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "_begin", fail_once)
+        connection.execute(sql)
+    connection.commit()
+    assert len(seen) >= 4
 
 
 def test_a_replace_is_refused_exactly_if_it_changes_children_in_sqlite(connection):
