@@ -72,7 +72,7 @@ def test_second_bind_keeps_its_tables_in_a_separate_database(client, app, blog, 
         assert visits == ["/posts", "/posts"]
         with blog.db.engines["visits"].connect() as connection:
             tables = connection.scalars(text("SELECT name FROM sqlite_schema")).all()
-        assert tables == ["visit"]
+        assert set(tables) - {"sqlite_sequence"} == {"visit"}
         assert str(blog.db.engine.url) == make_url(database)
 
 

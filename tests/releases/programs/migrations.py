@@ -282,7 +282,8 @@ def upgrade(folder, url, env_name):
 def contents(engine):
     with engine.connect() as connection:
         ask = connection.exec_driver_sql
-        names = ask("SELECT name FROM sqlite_master WHERE type = 'table'").scalars().all()
+        tables = "SELECT name FROM sqlite_master WHERE type = 'table' AND name <> 'sqlite_sequence'"
+        names = ask(tables).scalars().all()
         return {name: [list(row) for row in ask(f"SELECT * FROM {name}")] for name in names}
 
 
