@@ -55,7 +55,7 @@ def test_orphans_are_advice_until_they_are_repaired(write, steps):
     write(ORPHAN)
     found, advised = steps()
     assert advised == [*found] == ["orphans"]
-    assert re.match(r'"child"\. .*PRAGMA foreign_key_check', found["orphans"])
+    assert re.match(r'"child"\. .*PRAGMA foreign_key_check.*UUID', found["orphans"])
     write("UPDATE child SET code = NULL")
     assert steps() == ({}, [])
 
