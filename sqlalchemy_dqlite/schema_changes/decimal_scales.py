@@ -6,12 +6,7 @@ from dataclasses import replace
 
 from dqlite_dbapi.sql.ddl import Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold
-from dqlite_dbapi.sql.rounding import (
-    scales_of,
-    with_rounded_result,
-    with_rounding,
-    without_rounding,
-)
+from dqlite_dbapi.sql.rounding import scales_of, with_rounding, without_rounding
 
 from .apply_operations import Change
 
@@ -38,10 +33,8 @@ def follow_scales(change: Change, before: Definition, *, only_marked: bool) -> N
         is_marked = without_rounding(clause.text) != clause.text
         if not is_marked and (only_marked or not (is_new or used & changed)):
             continue
-        if clause.kind == "AS" and column is not None:
-            text = with_rounded_result(clause.text, scales, column.name)
-        else:
-            text = with_rounding(clause.text, scales)
+        generated = column.name if column and clause.kind == "AS" else None
+        text = with_rounding(clause.text, scales, generated)
         if text != clause.text:
             new = replace(clause, text=text)
             table.exchange(clause, new)

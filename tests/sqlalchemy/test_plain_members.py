@@ -41,6 +41,9 @@ QUERIES = [
     select(c.price + sa.column("n") / 8, c.price * sa.literal_column("loose")),
     select(c.name).where(c.price.in_([D("0.1"), 5]), c.price.between(D("0.1"), c.price * 1)),
     select(c.name, sa.literal("é")).where(c.name.icontains("TH"), c.name.not_ilike("x%")),
+    select(c.name.icontains("東京 €"), c.name.ilike(func.lower(sa.cast("T%", sa.String(9))))),
+    select(func.round(c.price * D("4.75"), 2), sa.cast(c.price * 19 / 4, sa.Numeric(12, 2))),
+    select(sa.cast(c.price + D("827571.08"), sa.Numeric(20, 10)) + D("0.1")),
 ]
 
 
@@ -113,6 +116,7 @@ def test_search_beyond_ascii_fails_on_a_plain_leader_with_the_remedy(lead, db, m
         for statement, rows in (
             (select(c.name).where(c.name.ilike("THÉ")), None),
             (select(c.name).where(sa.literal("tea").ilike(c.name)), None),
+            (select(c.name).where(c.name.ilike(func.char(201))), None),
             (RISE, [{"like": "tea"}, {"like": "THÉ"}]),
         ):
             with pytest.raises(
@@ -188,3 +192,14 @@ class TestOurMember:
             text = query.compile(db, compile_kwargs={"literal_binds": True})
             connection.exec_driver_sql(f"CREATE TABLE found AS {text}")
             assert connection.exec_driver_sql("SELECT * FROM found").all() == [("Thé",)]
+
+
+@pytest.mark.slow
+def test_table_may_have_the_name_of_a_function(lead, db):
+    lead("plain")
+    table = sa.Table("numeric_value", sa.MetaData(), sa.Column("x", sa.Numeric(5, 2), index=True))
+    with db.begin() as connection:
+        table.create(connection)
+        connection.exec_driver_sql("CREATE TABLE numeric_sum(x)")
+        connection.execute(table.insert().values(x=sa.literal(D("0.1")) * 3))
+        assert connection.scalar(table.select()) == D("0.3")

@@ -65,6 +65,15 @@ def test_reflection_and_autogenerate_see_the_program_s_own_sql(site):
         assert compare_metadata(context, table.metadata) == []
 
 
+@pytest.mark.parametrize("kind", [sa.Numeric(38, 18), sa.Numeric()])
+def test_check_takes_the_exact_total_of_columns_with_many_places(site, kind):
+    with_sums().create(site.engine)
+    site.batch(*(lambda b, n=n: b.alter_column(n, type_=kind) for n in ("net", "tax", "total")))
+    site.script("INSERT INTO t (net, tax, total) VALUES (154.55, 81.17, 235.72)")
+    with pytest.raises(sa.exc.IntegrityError):
+        site.script("UPDATE t SET total = 235.720000001")
+
+
 def test_offline_batch_follows_the_scales(site):
     with_sums().create(site.engine)
     site.offline(lambda b: b.alter_column("net", type_=sa.Numeric(12, 4)), copy_from=with_sums())
