@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy import BindParameter, ColumnElement, cast, select, true, type_coerce
+from sqlalchemy import BindParameter, ColumnElement, cast, select, text, true, type_coerce
 from sqlalchemy.types import NullType
 
 from .. import internals
 from . import decimal_assignments
 from .decimal_assignments import may_need_rounding
-from .elements import Element
+from .elements import Element, column_at
 from .kinds import DATE, DATETIME, INTERVAL, NUMBERS, TIME, TIMES, is_ordinary
 from .results import is_computed
 from .scope import Scope
@@ -84,16 +84,22 @@ def _sql_defaults(table: Element, default: str) -> Row:
 def _fitted_select(scope: Scope, insert: Element, defaults: Row) -> Element:
     """Return an INSERT ... SELECT whose columns fit."""
     names, has_defaults = internals.select_names(insert)
-    given = dict(zip(names, insert.select.selected_columns, strict=False))
-    missing = {
-        key.key: sql for key, sql in defaults.items() if has_defaults and key.key not in given
+    # Typed SQL, such as `0` or `*`, has no names. So the columns get some by their positions.
+    values: dict[Any, Any] = {
+        name: column_at(insert.select, at, len(names)) for at, name in enumerate(names)
     }
-    if not (missing or _fitted(scope, insert.table, given)):
+    missing = {
+        key.key: sql for key, sql in defaults.items() if has_defaults and key.key not in values
+    }
+    if not (changes := _fitted(scope, insert.table, values) | missing):
         return insert
-    values: dict[Any, Any] = dict(zip(names, insert.select.subquery().c, strict=False))
-    values |= _fitted(scope, insert.table, values) | missing
+    head = ", ".join(f"NULL AS {each.name}" for each in values.values())
+    named = select(text(f"{head} WHERE 0 UNION ALL SELECT *"))
+    rows = named.select_from(insert.select.subquery()).subquery()
+    values |= changes
     # Without WHERE, SQLite would take the ON of an upsert for that of a join.
-    return internals.with_select(insert, [*values], select(*values.values()).where(true()))
+    query = select(*values.values()).select_from(rows).where(true())
+    return internals.with_select(insert, [*values], query)
 
 
 def _fitted_time(scope: Scope, column: Element, value: Element) -> Element:

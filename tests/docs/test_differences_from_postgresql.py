@@ -45,7 +45,7 @@ ROWS = {
         (3,),
         (2,),
     ),
-    "decimals in `text()` and `CreateView`; a division or a function in a CHECK": (
+    "decimals in `text()` and `CreateView`; `%`, CAST and most functions in a schema": (
         [sa.text("SELECT price - 0.10 < 0.20 FROM sample WHERE id = 2")],
         (True,),
         (False,),
@@ -70,7 +70,7 @@ ROWS = {
         (10**16 + 20,),
         (10**16 + Decimal("19.99"),),
     ),
-    "a computed decimal in a UNION that begins with a column": (
+    "a product with a parameter, or a quotient, in a UNION that begins with a column": (
         [sa.union(*first(c.price), *first(c.price * Decimal("0.1"))).order_by("price")],
         (Decimal("2.00"),),
         (Decimal("1.999"),),
@@ -79,6 +79,11 @@ ROWS = {
         first(cast(c.price, sa.Numeric(10))),
         (Decimal("19.99"),),
         (20,),
+    ),
+    '`n * bindparam("x")` of an `Integer`, if `x` is a float': (
+        [SAMPLE.update().values(n=c.id * sa.bindparam("x", 2.7, sa.Integer)), *first(c.n)],
+        (2.7,),
+        (3,),
     ),
     "a cast of a `Float`, or of a quotient of integers, to `Integer`": (
         first(cast(c.n / 4, sa.Integer)),

@@ -46,8 +46,10 @@ ROWS = [
     {"id": 3, "price": None, "paid": D(0), "own": None, "n": 2250, "weight": None},
 ]
 THIRTY = D("0.30")
+SHARE = cast(c.paid * D("0.405"), sa.Numeric(6, 4))
 BOOK = sa.union_all(select(c.price.label("x")), select(-c.paid * D("0.5"))).subquery()
 ENTRIES = sa.union_all(select((-c.paid).label("x")), select(c.price)).subquery()
+SCALES = sa.union_all(*(select(x.label("x")).where(c.id == 2) for x in (c.price, SHARE)))
 TOTALS = select(c.id, (c.price * c.n).label("total")).subquery()
 
 
@@ -89,6 +91,8 @@ QUERIES = {
     "a case of integers": each(sa.case((c.n < 0, c.price), else_=1) * D("1.1")),
     "a union": select(func.sum(BOOK.c.x)),
     "rows of a union": select(ENTRIES.c.x).where(ENTRIES.c.x != 0).order_by(ENTRIES.c.x),
+    "a union of two scales": SCALES.order_by("x"),
+    "its subquery": select(SCALES.subquery()).order_by("x"),
     "a subquery": select(TOTALS.c.total * 3).where(TOTALS.c.total == D("1.5")),
     "a window": each(func.lag(c.price).over(order_by=c.id), func.sum(c.own).over(order_by=c.id)),
     "named twice": each((square := c.price * c.price), square > 1, square),
@@ -112,6 +116,16 @@ WRITES = {
     ),
     "a query": T.insert().from_select(
         ["id", "price", "n"], select(c.id + 3, c.paid * D("0.19"), c.n * 1.075)
+    ),
+    "a query with typed SQL": T.insert().from_select(
+        ["id", "paid", "price", "own", "n"],
+        select(c.id + 3, sa.text("7 AS x"), c.paid * D("0.19"), sa.literal_column("0"), c.n * 0.5),
+    ),
+    "a query with a star": T.insert().from_select(
+        ["id", "price"], select("*").select_from(select(c.id + 3, c.paid * D("0.19")).subquery())
+    ),
+    "a union with typed SQL": T.insert().from_select(
+        ["id", "n"], select(sa.text("4"), sa.text("1")).union(select(c.id + 4, c.n * D("0.5")))
     ),
 }
 
@@ -316,6 +330,29 @@ def test_comparison_searches_its_index(drifted, plan, condition):
     found = plan(select(c.n).where(condition))
     assert "SEARCH t USING INDEX ix_t_price" in found
     assert "SCAN stored" not in found
+
+
+def test_index_is_searched_on_either_side_and_only_where_it_begins(connection, plan):
+    table = T.to_metadata(sa.MetaData())
+    sa.Index("product", table.c.paid * table.c.n)
+    table.create(connection)
+    other = table.alias("other")
+    cheaper = select(func.count()).where(other.c.paid > table.c.price).correlate(other)
+    found = plan(select(cheaper.scalar_subquery()).select_from(other))
+    assert "SEARCH t USING COVERING INDEX ix_t_price" in found
+    assert "stored" not in plan(select(table.c.id).where(table.c.paid.in_([1, 2])))
+
+
+def test_upgrade_step_cleans_a_column_with_many_places(connection):
+    table = sa.Table("t", sa.MetaData(), balance := sa.Column("balance", sa.Numeric(38, 18)))
+    table.create(connection)
+    connection.exec_driver_sql("INSERT INTO t VALUES (0.1 + 0.2)")
+    deposit = table.update().values(balance=balance + 100)
+    with pytest.raises(sa.exc.DataError, match="round it"):
+        connection.execute(deposit)
+    connection.execute(table.update().values(balance=func.round(balance, 8)))
+    connection.execute(table.insert(), {"balance": 0.1 + 0.2})
+    assert connection.scalars(deposit.returning(balance)).all() == [D("100.3")] * 2
 
 
 def test_indexed_sum_and_partial_index_are_searched(connection, plan):
