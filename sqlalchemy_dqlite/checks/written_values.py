@@ -12,6 +12,7 @@ from sqlalchemy import (
     ColumnClause,
     CompoundSelect,
     ScalarSelect,
+    TextClause,
     TypeCoerce,
     Values,
 )
@@ -121,6 +122,8 @@ def _results(value: Element) -> list[Element]:
 def _selected(query: Element, at: int) -> list[Element]:
     """Return the expressions that fill a column of a query's result."""
     if not isinstance(query, CompoundSelect):
-        return list(getattr(query, "selected_columns", ()))[at : at + 1]
+        selected = internals.all_selected(query) if hasattr(query, "selected_columns") else []
+        is_known = not any(isinstance(each, TextClause) and "*" in each.text for each in selected)
+        return selected[at : at + 1] if is_known else []
     parts = query.selects if query.keyword.value.startswith("UNION") else query.selects[:1]
     return [value for part in parts for value in _selected(part, at)]

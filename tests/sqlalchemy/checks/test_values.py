@@ -101,6 +101,7 @@ def writes(t, value):
         (t.insert().from_select(["a"], sa.select(typed)),),
         (t.insert().from_select(["a"], sa.union(sa.select(sa.null()), sa.select(typed))),),
         (t.insert().from_select(["a"], sa.select(listed)),),
+        (t.insert().from_select(["id", "a"], sa.select(sa.text("NULL"), typed)),),
         (t.update(), {"a": value}),
         (t.update().values(a=sa.bindparam("new")), [{"new": None}, {"new": value}]),
         (t.update().ordered_values((t.c.a, value)),),

@@ -15,8 +15,6 @@ from sqlalchemy.dialects import postgresql
 
 from sqlalchemy_dqlite import insert
 
-pytestmark = pytest.mark.oldest
-
 
 class Money(sa.TypeDecorator):
     impl = sa.Numeric(10, 2)
@@ -171,6 +169,7 @@ def test_writes_store_what_postgresql_stores(connection, postgres):
         assert stored(connection, statement) == stored(postgres, statement), name
 
 
+@pytest.mark.oldest
 def test_cached_statements_take_each_execution_s_values(drifted):
     for given, wanted in ((D("0.475"), 0.48), (D("1.005"), 1.01)):
         upsert = insert(T).values(id=1).on_conflict_do_update(["id"], set_={"paid": given})
@@ -184,12 +183,14 @@ def test_cached_statements_take_each_execution_s_values(drifted):
         assert drifted.scalars(ids(c.price.in_([D(str(wanted))]))).all() == [1, 2, 3]
 
 
+@pytest.mark.oldest
 def test_parameter_is_rounded_only_where_it_is_stored(drifted):
     given = sa.bindparam("given", type_=c.price.type)
     update = T.update().values(paid=given).where(c.price < given)
     assert drifted.execute(update, {"given": D("0.304")}).rowcount == 1
 
 
+@pytest.mark.oldest
 def test_sql_default_is_rounded(connection):
     default = sa.literal(D("2.50")) * D("0.19")
     table = sa.Table("t", sa.MetaData(), sa.Column("tax", sa.Numeric(5, 2), default=default))
@@ -198,6 +199,7 @@ def test_sql_default_is_rounded(connection):
     assert connection.exec_driver_sql("SELECT tax FROM t").scalar() == 0.48
 
 
+@pytest.mark.oldest
 @pytest.mark.parametrize(
     ("values", "message"),
     [
@@ -226,6 +228,7 @@ def test_value_that_cannot_be_kept_is_refused(drifted, values, message):
         drifted.execute(T.update().values(values))
 
 
+@pytest.mark.oldest
 def test_long_result_of_a_query_is_rounded_or_refused(drifted):
     def copy(value):
         rows = select(c.id + 3, value.label("x")).where(c.id == 2).order_by("x")
@@ -237,6 +240,7 @@ def test_long_result_of_a_query_is_rounded_or_refused(drifted):
     assert drifted.scalar(select(c.long).where(c.id == 5)) == D("1234567890123.45")
 
 
+@pytest.mark.oldest
 def test_column_without_a_scale_takes_floats_and_quotients(drifted):
     product = c.price * sa.literal(1 / 9, sa.Float)
     for value in (1 / 3, c.price / 9, product, sa.bindparam("x", 1 / 3)):
@@ -244,6 +248,7 @@ def test_column_without_a_scale_takes_floats_and_quotients(drifted):
         assert drifted.scalar(select(c.plain).where(c.id == 2)) == D("0.3333333333")
 
 
+@pytest.mark.oldest
 def test_long_result_has_all_its_digits_and_sorts_as_a_number(drifted):
     product = c.paid * D("1234567890.123456789012")
     assert drifted.scalar(select(product).where(c.id == 2)) == D("3086419725.30864197253")
@@ -252,6 +257,7 @@ def test_long_result_has_all_its_digits_and_sorts_as_a_number(drifted):
         assert drifted.scalars(named.order_by(key)).all() == [1, 2, 3]
 
 
+@pytest.mark.oldest
 def test_copy_of_a_long_result_is_a_number(drifted):
     query = select((c.paid * D("1234567890.123456789012")).label("x")).where(c.id == 2)
     text = query.compile(drifted, compile_kwargs={"literal_binds": True})
@@ -259,6 +265,7 @@ def test_copy_of_a_long_result_is_a_number(drifted):
     assert drifted.exec_driver_sql("SELECT x FROM copy").scalar() == 3086419725.30864197253
 
 
+@pytest.mark.oldest
 def test_upsert_of_many_rows_rounds_each_value(drifted):
     rows = insert(T).values(price=sa.bindparam("given"))
     upsert = rows.on_conflict_do_update(["id"], set_={"price": c.price + rows.excluded.price})
@@ -268,6 +275,7 @@ def test_upsert_of_many_rows_rounds_each_value(drifted):
     assert sorted(found) == [(1, D("2.34"), D("0.90")), (4, *new), (5, *new)]
 
 
+@pytest.mark.oldest
 def test_orm_rounds_the_columns_of_a_parent_table(connection):
     class Base(orm.DeclarativeBase):
         pass
@@ -293,6 +301,7 @@ def test_orm_rounds_the_columns_of_a_parent_table(connection):
     assert rows.all() == [(0.1, 0.47, 0.2), (0.2, 0.48, 0.2)]
 
 
+@pytest.mark.oldest
 def test_days_times_a_rate_are_exact(drifted):
     days = sa.literal(date(2027, 3, 4)) - sa.literal(date(2027, 3, 1))
     assert drifted.scalars(ids(days * c.price == D("0.90"))).all() == [1]
@@ -301,6 +310,7 @@ def test_days_times_a_rate_are_exact(drifted):
     assert drifted.scalar(select(c.n)) == 1
 
 
+@pytest.mark.oldest
 def test_orm_stores_and_compares_exactly(drifted):
     class Item:
         pass
@@ -322,6 +332,7 @@ def test_orm_stores_and_compares_exactly(drifted):
     assert rows.scalars().all() == [0.47, 0.48, None, 0.09]
 
 
+@pytest.mark.oldest
 @pytest.mark.parametrize(
     "condition",
     [c.price == 3, c.price > D(2), c.price.between(1, 2), c.price.in_([1, 2])],
@@ -332,6 +343,7 @@ def test_comparison_searches_its_index(drifted, plan, condition):
     assert "SCAN stored" not in found
 
 
+@pytest.mark.oldest
 def test_index_is_searched_on_either_side_and_only_where_it_begins(connection, plan):
     table = T.to_metadata(sa.MetaData())
     sa.Index("product", table.c.paid * table.c.n)
@@ -343,6 +355,7 @@ def test_index_is_searched_on_either_side_and_only_where_it_begins(connection, p
     assert "stored" not in plan(select(table.c.id).where(table.c.paid.in_([1, 2])))
 
 
+@pytest.mark.oldest
 def test_upgrade_step_cleans_a_column_with_many_places(connection):
     table = sa.Table("t", sa.MetaData(), balance := sa.Column("balance", sa.Numeric(38, 18)))
     table.create(connection)
@@ -355,6 +368,7 @@ def test_upgrade_step_cleans_a_column_with_many_places(connection):
     assert connection.scalars(deposit.returning(balance)).all() == [D("100.3")] * 2
 
 
+@pytest.mark.oldest
 def test_indexed_sum_and_partial_index_are_searched(connection, plan):
     table = T.to_metadata(sa.MetaData())
     total = table.c.price + table.c.paid
@@ -369,6 +383,7 @@ def test_indexed_sum_and_partial_index_are_searched(connection, plan):
     )
 
 
+@pytest.mark.oldest
 def test_types_keep_their_declared_names_and_own_conversions(connection):
     class Cents(sa.Numeric):
         def bind_processor(self, dialect):
@@ -387,6 +402,7 @@ def test_types_keep_their_declared_names_and_own_conversions(connection):
     assert "DECIMAL(5, 2)" in connection.exec_driver_sql("SELECT sql FROM sqlite_master").scalar()
 
 
+@pytest.mark.oldest
 def test_script_has_rounded_values_and_no_function_in_a_view(db):
     output = io.StringIO()
     options = {"as_sql": True, "output_buffer": output, "literal_binds": True}
@@ -403,6 +419,7 @@ def test_script_has_rounded_values_and_no_function_in_a_view(db):
     )
 
 
+@pytest.mark.oldest
 @pytest.mark.parametrize("scheme", ["sqlite+dqlite"])
 def test_scheme_for_sqlite_keeps_its_floats(connection):
     fill(connection)
