@@ -29,6 +29,7 @@ STDERR = pytest.StashKey[int]()  # not captured
 
 ports.use_for_members()
 os.environ.pop("DQLITE_TEST_URL", None)  # these tests are about the members of this checkout
+os.environ.pop("DQLITE_INSECURE", None)
 
 # How long an example takes depends on the machine's load, so it must not fail a test.
 # Each run tries the same examples; `--hypothesis-profile random` looks for new ones.

@@ -39,6 +39,7 @@ class Site:
             rotation.new_authority()
             files, self._options = rotation.members.files, rotation.clients.files.client_options
         options = {"launcher": self.network.launcher(1), "tls": files, "peer_timeout": SILENCE}
+        options["insecure"] = not is_secure
         self.node = stack.enter_context(Node(self.address, folder / "member", 1, **options))
         self.links = Links(self.network, 2)
         stack.callback(self.links.heal)

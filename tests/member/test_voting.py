@@ -25,9 +25,10 @@ def test_a_member_votes_before_it_hears_of_its_promotion(tmp_path, caplog, resta
         network = stack.enter_context(Network(2))
         stack.enter_context(network.inside())
         addresses = [f"{network.host(number)}:9001" for number in (1, 2)]
-        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1), **STEADY)
+        common = {**STEADY, "insecure": True}
+        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1), **common)
         options = {"cluster": addresses, "join_role": Role.STANDBY, "launcher": network.launcher(2)}
-        second = Node(addresses[1], tmp_path / "2", **options, **STEADY)
+        second = Node(addresses[1], tmp_path / "2", **options, **common)
         for member in first, second:
             stack.enter_context(member).wait_ready(60)
         client = stack.enter_context(Client(addresses))

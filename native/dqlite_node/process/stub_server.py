@@ -29,6 +29,7 @@ from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.primitives import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_dbapi.wire.requests import frame
 from dqlite_node.addresses import PRIVATE, bind_error
+from dqlite_node.binding.libdqlite import serves_account
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.blocking_connection import BlockingConnection
 from dqlite_node.gate.rights import UNRESTRICTED, Right, failure, redacted
@@ -84,7 +85,8 @@ class _Handler(BaseRequestHandler):
 
     def handle(self) -> None:
         """Answer a peer that has not come through a gate."""
-        _serve(self.server, self.request, UNRESTRICTED.all_rights)
+        is_served = serves_account(self.request.fileno())
+        _serve(self.server, self.request, UNRESTRICTED.all_rights if is_served else Right(0))
 
 
 def _serve(server: _Server, peer: _Connection, rights: Right) -> None:

@@ -21,6 +21,8 @@ struct identity {
 
 /* Of clients that have not come through a gate. */
 extern const struct identity unrestricted;
+/* Of those that server/local_accounts.c does not admit. */
+extern const struct identity other_account;
 
 /* Why something is not allowed. */
 struct refusal {

@@ -118,7 +118,7 @@ def test_partitioned_voter_is_reachable_but_reported_unavailable(run, work, tmp_
         stack.enter_context(network.inside())
         addresses = [f"{network.host(number)}:9001" for number in (1, 2, 3)]
         for number, address in enumerate(addresses, start=1):
-            options = {"cluster": addresses, "launcher": network.launcher(number)}
+            options = {"cluster": addresses, "launcher": network.launcher(number), "insecure": True}
             node = Node(address, tmp_path / str(number), network_latency_ms=60, **options)
             stack.enter_context(node)
         with Client(addresses) as client:

@@ -332,6 +332,8 @@ def running_rig(
             places = [(network.host(number + 1), port) for number in range(count)]
         rig = Rig(network, folder, ["{}:{}".format(*place) for place in places], voters)
         rig.node_options, rig.wrapper = node_options, wrapper
+        if network and security not in (SECRET, CERTIFICATES):
+            node_options["insecure"] = True
         if "archive" in needs:
             node_options["archive"] = folder / "archive"
             node_options["archive"].mkdir(parents=True)

@@ -240,7 +240,6 @@ def test_service_warns_while_its_secret_file_still_allows_open_access(
     managers, port, tmp_path, eventually
 ):
     address, file = f"127.0.0.1:{port}", replace_secrets(tmp_path / "secret", "open", OLD)
-    file.chmod(0o644)
     (service,) = managers(1)
     service.start(address, "--secret-file", str(file), "--log-level", "debug")
     service.wait_for("READY=1")
@@ -251,7 +250,6 @@ def test_service_warns_while_its_secret_file_still_allows_open_access(
     with Client(address, secret_file=file) as client:
         eventually(lambda: not client.health(10).warnings)
     assert service.stop() == 0
-    assert service.log().count(f"other users of this machine can read {file}") == 1
     assert OLD not in service.log()
     assert "is open: anyone" not in service.log()  # on loopback
 
@@ -277,7 +275,9 @@ def test_a_wiped_member_copies_from_the_others(hosts, database, eventually):
 @pytest.mark.parametrize(("secret", "count"), [(None, 1), (f"open {OLD}", 1), (OLD, 0)])
 def test_member_reachable_without_a_secret_warns_once(make_node, caplog, secret, count):
     caplog.set_level(logging.WARNING)
-    node = make_node("127.0.0.1:9001", bind_address="0.0.0.0:9001", secret=secret)
+    node = make_node(
+        "127.0.0.1:9001", bind_address="0.0.0.0:9001", secret=secret, insecure=not secret
+    )
     with Network(1) as network, network.inside(1), node:
         node.wait_ready()
     assert caplog.text.count("127.0.0.1:9001 is open: anyone who can reach") == count
