@@ -70,7 +70,7 @@ def test_service_stops_cleanly_while_joining(managers, addresses, eventually):
     ("arguments", "status"),
     [
         (["--voters", "2"], 1),
-        (["--bind", "nowhere.invalid:1"], 1),
+        (["--bind", "nowhere.invalid:1", "--insecure"], 1),
         (["--tls-ca", "ca"], 2),
         (["--tls-key", "key"], 2),
     ],
