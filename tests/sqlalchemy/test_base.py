@@ -105,8 +105,8 @@ def test_isolation_level_is_reset_in_the_pool(make_engine):
     with db.connect() as connection:
         connection.execution_options(isolation_level="AUTOCOMMIT")
     with db.connect() as connection:
-        assert connection.get_isolation_level() == "SERIALIZABLE"
-        assert connection.default_isolation_level == "SERIALIZABLE"
+        assert connection.get_isolation_level() == "READ COMMITTED"
+        assert connection.default_isolation_level == "READ COMMITTED"
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_skip_autocommit_rollback_option_is_accepted(make_engine):
 
 
 def test_unknown_isolation_level_is_refused(make_engine):
-    db = make_engine(isolation_level="REPEATABLE READ")
+    db = make_engine(isolation_level="SNAPSHOT")
     # The pool of SQLAlchemy 2.0.45 does not close a connection that it fails to set up.
     opened = []
     sa.event.listen(db, "connect", lambda connection, _: opened.append(connection), insert=True)
@@ -248,7 +248,7 @@ def test_reflection_and_ping_take_no_write_lock_with_begin_immediate(
         assert sa.inspect(db).get_table_names() == ["items"]
         assert sa.Table("items", sa.MetaData(), autoload_with=db).c.keys() == ITEMS.c.keys()
         with db.connect().execution_options(dqlite_read_only=True) as connection:
-            assert connection.get_isolation_level() == "SERIALIZABLE"
+            assert connection.get_isolation_level() == "READ COMMITTED"
             assert connection.execute(ITEMS.select()).all() == []
         # The program's own transactions still take the lock.
         with db.connect() as connection, pytest.raises(DBAPIError, match="locked"):

@@ -71,7 +71,8 @@ def test_only_a_variant_that_matters_is_reported(make_engine, kind, variant, cou
         ("", LEVEL, {"isolation_level": "AUTOCOMMIT"}, 0),
     ],
 )
-def test_serializable_without_a_begin_mode_warns_once(
+@pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
+def test_serializable_as_on_a_file_warns_once(
     make_engine, suffix, of_engine, of_connection, count, caplog
 ):
     engine = make_engine(suffix, **of_engine)
