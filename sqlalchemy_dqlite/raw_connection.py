@@ -47,7 +47,7 @@ class RawSupervisor:
     """Lets the run commit before a statement of a raw connection needs that."""
 
     statement_timeout: float | None = None
-    limits_rollback = False  #: as `MigrationSupervisor.limits_rollback`
+    limits_rollback = False  #: as `SqliteSupervisor.limits_rollback`
 
     def __init__(self, run: ActiveRun, executor: Executor, *, is_async: bool) -> None:
         self._run = run
