@@ -9,9 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
-from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, begins_with_lock
+from dqlite_dbapi.core.control import BEGIN_BY_MODE, PROCEED, Control, Steps, begins_with_lock
 from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Await, Flow
@@ -32,14 +30,14 @@ MISSING_SCHEMA = ("no such ", "has no column named")
 def note_raw_connection(driver: Driver, entry: ConnectionPoolEntry, _: object) -> None:
     """Supervise a revision's `raw_connection()` until it is returned: a listener for `checkout`."""
     run = run_on_database_of(driver)
-    if run is None or driver.executor.supervisor is not None or internals.is_in_connect():
+    if run is None or driver.control.supervisor is not None or internals.is_in_connect():
         return
     if not run.is_in_this_thread:
         run.end_deferred_block()
         return
 
-    supervisor = RawSupervisor(run, driver.executor, is_async=hasattr(driver, "driver_connection"))
-    driver.executor.supervisor = supervisor
+    supervisor = RawSupervisor(run, driver.control, is_async=hasattr(driver, "driver_connection"))
+    driver.control.supervisor = supervisor
     internals.on_entry_return(entry, supervisor.detach)
 
 
@@ -49,15 +47,14 @@ class RawSupervisor:
     statement_timeout: float | None = None
     limits_rollback = False  #: as `SqliteSupervisor.limits_rollback`
 
-    def __init__(self, run: ActiveRun, executor: Executor, *, is_async: bool) -> None:
+    def __init__(self, run: ActiveRun, control: Control, *, is_async: bool) -> None:
         self._run = run
-        self._executor = executor
+        self._control = control
         self._is_async = is_async
 
     def on_progress(self, commit: LargeCommit) -> None:
         """Pass the progress of a large COMMIT on to the connection's own listener."""
-        if self._executor.on_progress is not None:
-            self._executor.on_progress(commit)
+        self._control.report_progress(commit)
 
     def after_end(self) -> Steps[None]:
         """Detach from the connection if the run has ended."""
@@ -67,14 +64,14 @@ class RawSupervisor:
 
     def detach(self, *_: object) -> None:
         """Stop supervising the connection."""
-        if self._executor.supervisor is self:
-            self._executor.supervisor = None
+        if self._control.supervisor is self:
+            self._control.supervisor = None
 
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement of the revision."""
         second = self._run.second_connections
-        begin = BEGIN_BY_MODE[self._executor.begin_policy.mode]
-        begins = begins and not self._executor.transaction.is_open
+        begin = BEGIN_BY_MODE[self._control.policy.mode]
+        begins = begins and not self._control.transaction.is_open
 
         locks = begins and begins_with_lock(begin)
         yield from self._call_run(partial(second.admit_raw, statement, locks=locks))
@@ -109,7 +106,7 @@ class RawSupervisor:
 
         has_committed = was_open and not run.driver.in_transaction
         if has_committed:
-            yield from see_commit(self._executor)
+            yield from see_commit(self._control)
         return bool(has_committed)
 
 

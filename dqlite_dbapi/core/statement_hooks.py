@@ -53,16 +53,6 @@ def run_steps(connection: Any, steps: Steps[T]) -> Any:
     return connection._run(supervised(connection.executor, steps))
 
 
-def set_pragma(executor: Executor, sql: str) -> Steps[None]:
-    """Change a setting that new sessions repeat. This neither fails nor waits for a leader."""
-    if executor.session.is_connected:
-        try:
-            yield sql
-        except Error:
-            executor.session.drop()
-    executor.record_state(lookup(sql))
-
-
 def supervised(
     executor: Executor, steps: Steps[T], proceed: Callable[[], Flow[None]] | None = None
 ) -> Flow[T]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dqlite_dbapi.core.statement_hooks import Steps
+from dqlite_dbapi.core.control import Steps
 
 from .supervisor import MigrationSupervisor
 

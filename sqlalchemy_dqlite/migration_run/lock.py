@@ -16,9 +16,7 @@ import time
 import uuid
 from contextlib import suppress
 
-from dqlite_dbapi.core import locks
-from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.statement_hooks import Steps
+from dqlite_dbapi.core.control import Control, Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
 from dqlite_dbapi.sql.internal_tables import MIGRATION_LOCK_TABLE
 
@@ -45,9 +43,9 @@ _REMOVE = f"DROP TABLE IF EXISTS {NAME}"
 class MigrationLock:
     """The named lock and the lease of one run."""
 
-    def __init__(self, executor: Executor, timeout: float) -> None:
+    def __init__(self, control: Control, timeout: float) -> None:
         """`timeout`: seconds to wait for other runs and writers, before each transaction."""
-        self._executor = executor
+        self._control = control
         self._timeout = timeout
         self._deadline = time.monotonic() + timeout
         self._id = uuid.uuid4().hex
@@ -74,12 +72,12 @@ class MigrationLock:
         Raises `Timeout` if another run keeps it beyond the deadline.
         With an open transaction there is no wait: the other run may be waiting for its end.
         """
-        executor = self._executor
+        control = self._control
         try:
-            acquired = yield locks.acquire(executor, NAME, time.monotonic())
-            if not acquired and not executor.transaction.is_open:
+            acquired = yield control.acquire_lock(NAME, time.monotonic())
+            if not acquired and not control.transaction.is_open:
                 self._log_wait()
-                acquired = yield locks.acquire(executor, NAME, self._deadline)
+                acquired = yield control.acquire_lock(NAME, self._deadline)
                 if not acquired:
                     raise self._timed_out("another migration")
         except NotSupportedError:
@@ -89,9 +87,9 @@ class MigrationLock:
 
     def release(self) -> Steps[None]:
         """Release the named lock. The leader passes it on when the open transaction has ended."""
-        if self._has_named_lock and NAME in self._executor.locks:
+        if self._has_named_lock and NAME in self._control.locks:
             with suppress(Error):  # a transaction that is lost with it fails by itself
-                yield locks.release(self._executor, NAME)
+                yield self._control.release_lock(NAME)
 
     def expect(self, query: str, heads: tuple[str, ...]) -> None:
         """Note the versions that the run begins with, and the query that reads them.

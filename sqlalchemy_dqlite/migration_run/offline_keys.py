@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.core.leader_session import KEYS_AS_DEFAULT
+from dqlite_dbapi.core.control import KEYS_AS_DEFAULT
 from dqlite_dbapi.sql import Kind, Statement, classify, split
 
 from .foreign_keys import picks_its_rows

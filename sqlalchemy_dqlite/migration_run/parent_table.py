@@ -6,7 +6,7 @@ import re
 from collections import defaultdict
 from typing import NamedTuple
 
-from dqlite_dbapi.core.statement_hooks import Steps
+from dqlite_dbapi.core.control import Steps
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.identifiers import fold, items, parentheses
 

@@ -10,8 +10,7 @@ import re
 
 from alembic.util import CommandError
 
-from dqlite_dbapi.core.statement_hooks import Steps
-from dqlite_dbapi.core.transaction import begins_with_lock, may_change_data
+from dqlite_dbapi.core.control import Steps, begins_with_lock, may_change_data
 from dqlite_dbapi.sql import Kind, Statement, single_tokens
 
 from ..schema_changes.statement_effects import direct_effects

@@ -13,9 +13,7 @@ from typing import NamedTuple
 
 from alembic.util import CommandError
 
-from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.statement_hooks import Steps
-from dqlite_dbapi.core.transaction import TransactionState, is_already_open
+from dqlite_dbapi.core.control import Control, Steps, TransactionState, is_already_open
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
@@ -54,9 +52,9 @@ class OpenTransaction:
 class Transactions:
     """The transactions of a connection that runs revisions, or standalone operations."""
 
-    def __init__(self, executor: Executor, tracker: BatchTracker) -> None:
+    def __init__(self, control: Control, tracker: BatchTracker) -> None:
         self.progress = Progress()
-        self.keys = ForeignKeyGuard(executor, tracker.dialect, self.progress)
+        self.keys = ForeignKeyGuard(control, tracker.dialect, self.progress)
         self.open = OpenTransaction()
         self.uncommitted = Uncommitted()
         self.is_running = False  #: whether a run is under way
@@ -64,8 +62,8 @@ class Transactions:
         self.commit_reasons: set[str] = set()  #: why it has committed before its end
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
 
-        self._executor = executor
-        self._transaction = executor.transaction
+        self._control = control
+        self._transaction = control.transaction
         self._tracker = tracker
         self._lock: MigrationLock | None = None
         self._last_lock: MigrationLock | None = None  # of a run that has ended in a transaction
@@ -130,7 +128,7 @@ class Transactions:
             self.progress.pending = []  # the error reports them
             self.keys.orphans = OrphanCheck()
             yield from self.sync_state()
-            if self._executor.session.is_connected:
+            if self._control.session.is_connected:
                 if lock is not None and lock.has_lease:
                     yield from lock.clean_up_lease()
                 if self.has_committed:
@@ -296,7 +294,7 @@ class Transactions:
             yield from self.sync_state()
         if self._last_lock is not None and not (self.is_running or self._transaction.is_open):
             lock, self._last_lock = self._last_lock, None
-            if self._executor.session.is_connected:
+            if self._control.session.is_connected:
                 yield from lock.clean_up_lease()  # a rollback has undone its removal
 
     def sync_state(self) -> Steps[None]:

@@ -139,7 +139,7 @@ class Catalog:
         if self.connection is None or self.connection.invalidated:
             return False
         driver: Any = self.connection.connection.driver_connection
-        return bool(driver.executor.transaction.is_open)  # `in_transaction` also counts a lost one
+        return bool(driver.control.transaction.is_open)  # `in_transaction` also counts a lost one
 
 
 def message_of(error: DBAPIError) -> str:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 
-from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
+from dqlite_dbapi.core.control import PROCEED, Steps
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Index
