@@ -159,7 +159,9 @@ class Program:
             self.connection.execution_options(**self.chance.choice(REFUSED))
 
     def refused_in_a_transaction(self):
-        options = self.chance.choice([{"isolation_level": "AUTOCOMMIT"}, {"dqlite_read_only": True}])
+        options = self.chance.choice(
+            [{"isolation_level": "AUTOCOMMIT"}, {"dqlite_read_only": True}]
+        )
         with self.connection.begin(), pytest.raises(sa.exc.InvalidRequestError):
             self.connection.execution_options(**options)
 
@@ -197,7 +199,9 @@ class Program:
 
         self.other.execute("DROP TABLE IF EXISTS alembic_version")
         is_read_only = self.connection.get_execution_options().get("dqlite_read_only")
-        with suppress(*(sa.exc.DBAPIError, CommandError, dqlite_dbapi.Error) if is_read_only else ()):
+        with suppress(
+            *(sa.exc.DBAPIError, CommandError, dqlite_dbapi.Error) if is_read_only else ()
+        ):
             run_revisions(self.connection, [revision])
             self.connection.commit()
         self.connection.rollback()

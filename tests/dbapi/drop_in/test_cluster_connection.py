@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import sqlite3 as standard
+import sys
 from contextlib import closing
 from decimal import Decimal
+from itertools import product
 
 import pytest
 import sqlite_vec
@@ -339,3 +341,26 @@ def test_an_unknown_commit_keeps_its_attributes_and_advice(single, database, tmp
                 assert (type(error).__name__, error.token) == ("OperationalError", None)
                 assert (error.is_ambiguous, error.is_disconnect) == (True, True)
                 assert not error.is_retryable
+
+
+def test_attributes_behave_as_on_a_file(linked, tmp_path):
+    def observe(connection, steps):
+        with closing(connection):
+            for name, value in steps:
+                setattr(connection, name, value)
+            connection.execute("INSERT INTO t VALUES (1)")
+            connection.rollback()
+            stored = connection.execute("DELETE FROM t").rowcount
+            connection.commit()
+            return stored, [getattr(connection, name) for name in dict(known)]
+
+    known = [("isolation_level", value) for value in (None, "", "IMMEDIATE")]
+    if sys.version_info >= (3, 12):
+        known += [("autocommit", value) for value in (True, False, -1)]
+    places = [(standard, tmp_path / "file.db"), (sqlite3, linked)]
+    for module, place in places:
+        with closing(module.connect(place)) as connection:
+            connection.execute("CREATE TABLE t (x)")
+    for first, *steps in product(known, repeat=3):
+        on_file, ours = (observe(each.connect(at, **dict([first])), steps) for each, at in places)
+        assert ours == on_file, (first, steps)
