@@ -14,7 +14,7 @@ from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.cli.status import describe_member, first_health
 from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, health_timeout_option, url_argument
 from dqlite_dbapi.embedded_member import store_of
-from dqlite_dbapi.errors import LOGIN_LATER
+from dqlite_dbapi.errors import LOGIN_LATER, NOT_FOUND, OperationalError
 from dqlite_dbapi.protocol.profile import NOT_SERVING_YET
 
 _POLL_INTERVAL = 0.2  # seconds between two checks
@@ -41,7 +41,7 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
     """
     deadline = time.monotonic() + (wait or 0)
     with Client(url) as client:
-        health = first_health(client, timeout)
+        health = _once_it_exists(client, timeout, deadline)
         addresses = url.addresses or store_of(url).given[:1]
 
         while True:
@@ -58,6 +58,17 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
     for reason in reasons:
         say(reason)
     return FAILED if reasons else DONE
+
+
+def _once_it_exists(client: Client, timeout: float, deadline: float) -> Health:
+    """Return the first check, and wait for a `dir` that a starting program has yet to make."""
+    while True:
+        try:
+            return first_health(client, timeout)
+        except OperationalError as error:
+            if error.code != NOT_FOUND or time.monotonic() >= deadline:
+                raise
+        time.sleep(_POLL_INTERVAL)
 
 
 def _why_not_ready(health: Health, addresses: Sequence[str]) -> list[str]:

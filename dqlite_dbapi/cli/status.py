@@ -19,6 +19,7 @@ from dqlite_dbapi.cli.formats import WRITERS, width
 from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
 from dqlite_dbapi.embedded_member import store_of
+from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened
 
@@ -233,6 +234,11 @@ def _print_json(health: Health) -> None:
     click.echo(json.dumps(as_json(health)))
 
 
+def database_to_read(url: Options) -> str:
+    """Return the database for --read: the members' own one if the URL names none."""
+    return url.database if "database" in url.given else MEMBERS_DATABASE
+
+
 def first_health(client: Client, timeout: float, database: str | None = None) -> Health:
     """Check the cluster; the member of `dir` gets `connect_timeout` to finish its start."""
     options = client.options
@@ -305,7 +311,7 @@ def status(
     show = _print_json if as_lines else StatusDisplay().show
 
     with Client(url) as client:
-        checks = _poll(client, timeout, url.database if read else None)
+        checks = _poll(client, timeout, database_to_read(url) if read else None)
         try:
             for number, health in enumerate(itertools.islice(checks, count if watch else 1)):
                 show(health)

@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 
+from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.options.declaration import PATH_OPTIONS
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger, shell_words
-from dqlite_dbapi.util.log_once import warn_once
 from dqlite_dbapi.util.redaction import shown_url
 
 VARIABLE = "DQLITE_LINKS"
@@ -47,7 +47,8 @@ def find_database(name: Any, uri: bool = False) -> str | None:
     """Return the URL of the cluster's database that `name` stands for, or None for other names.
 
     `name`, `uri`: as for `sqlite3.connect`. A dqlite URL stands for itself. A link that is
-    missing or empty is written again, with a warning in the log.
+    missing or empty is written again, with a warning in the log. Raises `OperationalError` if a
+    link was replaced by a file with other content.
     """
     text = os.fsdecode(name)
     if uri and text.startswith("file:"):
@@ -71,7 +72,7 @@ def uri_modes(name: Any) -> list[str]:
 
 
 def _follow(file: Path) -> str | None:
-    """Return the URL that a file stands for; log what a program has done to a link."""
+    """Return the URL that a file stands for; restore a link that a program has removed."""
     declared = declared_links()
     # Match the name that was passed to `run`, or another name of the same file.
     names = os.path.abspath(file), os.path.realpath(file)
@@ -87,30 +88,19 @@ def _follow(file: Path) -> str | None:
     former = named or read_link(backup_path(file)) or _seen.get(names[0]) or _seen.get(names[1])
     if former is None:
         return None
-    if not _has_content(file):
-        _restore_link(file, former)
-        return former
-    _warn_of_content(names[0], former, is_ignored=named is not None)
-    return named
+    if _has_content(file):
+        raise _replaced(names[0], former, is_declared=named is not None)
+    _restore_link(file, former)
+    return former
 
 
-def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
-    """Warn once for each file, since some programs connect for each request."""
-    if is_ignored:
-        warn_once(
-            _log.name,
-            "the content of %s is ignored: the file is a link to %s",
-            file,
-            shown_url(url),
-        )
-        return
-    warn_once(
-        _log.name,
-        "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
-        " if that is intended, run `rm -f %s`",
-        file,
-        shown_url(url),
-        shell_words(backup_path(Path(file))),
+def _replaced(file: str, url: str, *, is_declared: bool) -> OperationalError:
+    """Return the error for a link that is a local file now: either could have the wanted rows."""
+    remove = f"run `rm -f {shell_words(backup_path(Path(file)))}`, and restart the program"
+    return OperationalError(
+        f"{file} was a link to {shown_url(url)}, and has been replaced by a local file",
+        hint="to use the cluster's database, move that file away; to use the file,"
+        f" {remove}{' without --link' if is_declared else ''}",
     )
 
 

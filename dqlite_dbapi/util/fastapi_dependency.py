@@ -14,10 +14,9 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, TypeVar
 
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.errors import NotSupportedError
 
 F = TypeVar("F", bound=Callable[..., Any])
-_log = get_logger("dqlite_dbapi.pool")
 #: The first release of FastAPI in which dependencies have a `scope`.
 _HAS_SCOPES = (0, 121)
 #: From the first of these releases to before the second, all dependencies end before the response.
@@ -38,26 +37,30 @@ class DependencySignature:
         """`commit`: a generator function that yields the value for `_in_use`, and then commits."""
         self._commit = commit
 
-    def __get__(self, pool: object, owner: type) -> inspect.Signature | None:
+    def __get__(self, pool: Any, owner: type) -> inspect.Signature | None:
+        """Raises `NotSupportedError` if FastAPI would send a response before its commit."""
         # The `__call__` of a subclass does not take the parameter.
         is_ours = pool is not None and hasattr(owner.__call__, "__signature__")
-        return _signature(self._commit) if is_ours and "fastapi" in sys.modules else None
+        if not is_ours or "fastapi" not in sys.modules:
+            return None
+
+        release = sys.modules["fastapi"].__version__
+        version = tuple(map(int, re.findall(r"\d+", release)[:2]))
+        if version >= _HAS_SCOPES:
+            return _signature(self._commit)
+        if _ENDS_EARLY[0] <= version < _ENDS_EARLY[1] or pool._options.autocommit:
+            return None
+        raise NotSupportedError(
+            f"with FastAPI {release}, Depends(pool) would commit after the response, so a client"
+            " could get 200 for a write that fails",
+            hint="upgrade to FastAPI 0.121 or later, or use pool.connection() in each handler",
+        )
 
 
 @cache
-def _signature(commit: Callable[[], object]) -> inspect.Signature | None:
-    """Return a signature that depends on `commit`, or None if FastAPI is too old for that."""
+def _signature(commit: Callable[[], object]) -> inspect.Signature:
+    """Return a signature that depends on `commit`."""
     fastapi = sys.modules["fastapi"]
-    version = tuple(map(int, re.findall(r"\d+", fastapi.__version__)[:2]))
-    if version < _HAS_SCOPES:
-        if not _ENDS_EARLY[0] <= version < _ENDS_EARLY[1]:
-            _log.warning(
-                "with FastAPI %s, Depends(pool) commits after the response: call commit() in each"
-                " handler that writes, or upgrade to FastAPI 0.121 or later",
-                fastapi.__version__,
-            )
-        return None
-
     ends_with_handler = fastapi.Depends(commit, scope="function", use_cache=False)
 
     # FastAPI does not let a generator depend directly on one that ends before it.

@@ -348,9 +348,14 @@ def test_a_fresh_member_knows_no_leader(tmp_path, new_client):
 def test_health_reports_all_details_of_a_healthy_cluster(cluster, client, database):
     wait_until(lambda: not client.health(5.0).warnings)  # an earlier test may have hurt a member
     health = client.health(5.0, database=database)
+    assert (health.is_healthy, health.lacks_database, health.confirmed) == (False, True, True)
+    assert database not in client.databases()
+    with closing(dqlite_dbapi.connect(cluster.addresses, database, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (a)")
+
+    health = client.health(5.0, database=database)
     assert health.is_healthy
     assert health.confirmed
-    assert database not in client.databases()
     assert client.health(5.0).confirmed is None
     assert health.has_quorum
     assert health.warnings == ()

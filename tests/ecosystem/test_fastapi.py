@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, closing, nullcontext
 
 import pytest
 
@@ -27,7 +27,6 @@ class Service:
         self.fastapi = need("fastapi", "fastapi")
         self.app, self.pool, self.other = self.fastapi.FastAPI(), pool, other
         self.db = self.fastapi.Depends(pool)
-        self.frees_lock = True  # before the response
         self.status, self.stored, self.body, self.error = None, None, b"", None
 
     def rows(self):
@@ -36,8 +35,7 @@ class Service:
     async def _send(self, message):
         if message["type"] == "http.response.start":
             self.status, self.stored = message["status"], self.rows()
-            if self.frees_lock:
-                self.other.executescript("BEGIN IMMEDIATE; COMMIT")
+            self.other.executescript("BEGIN IMMEDIATE; COMMIT")
         self.body += message.get("body", b"")
 
     async def _request(self):
@@ -129,16 +127,16 @@ def test_a_streamed_response_still_has_the_connection(service):
 
 
 @pytest.mark.parametrize(
-    ("begin", "end", "scope", "at_response", "at_end"),
+    ("begin", "end", "scope", "expected"),
     [
-        ("BEGIN IMMEDIATE", "COMMIT", "function", [1], [1]),
-        ("BEGIN", "COMMIT", "request", [], [1]),
-        ("BEGIN", "ROLLBACK", "request", [], []),
-        ("SAVEPOINT s", "RELEASE s", "request", [], [1]),
-        ("SAVEPOINT s", "ROLLBACK TO s", "request", [], []),
+        ("BEGIN IMMEDIATE", "COMMIT", "function", (200, [1], [1], None)),
+        ("BEGIN", "ROLLBACK", "function", (200, [], [], None)),
+        ("SAVEPOINT s", "RELEASE s", "function", (200, [1], [1], None)),
+        ("BEGIN", "COMMIT", "request", (500, [], [], dqlite_dbapi.InterfaceError)),
+        ("SAVEPOINT s", "RELEASE s", "request", (500, [], [], dqlite_dbapi.InterfaceError)),
     ],
 )
-def test_a_dependency_ends_its_own_transaction(service, begin, end, scope, at_response, at_end):
+def test_a_dependency_must_end_its_writes_before_the_response(service, begin, end, scope, expected):
     async def transaction(db=service.db):
         await done(db.execute(begin))
         yield db
@@ -150,8 +148,22 @@ def test_a_dependency_ends_its_own_transaction(service, begin, end, scope, at_re
         assert db is same
         await insert(db, 1)
 
-    service.frees_lock = scope == "function"
-    assert service.get(handler) == (200, at_response, at_end, None)
+    assert service.get(handler) == expected
+
+
+@pytest.mark.parametrize(
+    ("release", "is_late"), [("0.105.0", True), ("0.106.0", False), ("0.120.4", True)]
+)
+def test_a_fastapi_that_commits_after_the_response_is_refused(
+    service, monkeypatch, release, is_late
+):
+    monkeypatch.setattr(service.fastapi, "__version__", release)
+    refusal = pytest.raises(dqlite_dbapi.NotSupportedError, match=r"upgrade to FastAPI 0\.121")
+    with refusal if is_late else nullcontext():
+        service.app.get("/")(lambda db=service.db: None)
+
+    pool = type(service.pool)(service.other.options, autocommit=True, open=False)
+    assert not inspect.signature(pool).parameters
 
 
 def test_a_dependency_on_the_pool_may_reject_the_request_at_its_end(service):

@@ -69,6 +69,22 @@ def run(request, single, database):
     return blocking if request.param == "sync" else looped
 
 
+@pytest.mark.parametrize("captures", [False, True])
+def test_literals_are_recorded_only_with_parameters(run, instrumentor, tracing, captures):
+    def work(do):
+        do("executescript", "CREATE TABLE t (a); INSERT INTO t VALUES ('private') -- private")
+        do("execute", "VALUES('private')")
+
+    instrumentor.instrument(tracer_provider=tracing[0], capture_parameters=captures)
+    try:
+        run(work)
+    finally:
+        instrumentor.uninstrument()
+    spans = tracing[1]()
+    assert names(spans) == ["CREATE", "VALUES"]
+    assert ["private" in span.to_json() for span in spans] == [captures] * 2
+
+
 def test_each_statement_commit_and_rollback_gets_a_span(run, take, single, database):
     def work(do):
         do("executescript", "CREATE TABLE t (a)")

@@ -46,8 +46,8 @@ def states(done):
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_json_status_reports_a_healthy_cluster(run, url, dqlite_cluster):
-    done = run("cluster", "status", url, "--json", "--read", "--timeout", 10)
+def test_json_status_reports_a_healthy_cluster(run, books, dqlite_cluster):
+    done = run("cluster", "status", books, "--json", "--read", "--timeout", 10)
     (state,) = states(done)
     assert done.exit_code == HEALTHY
     assert (state["state"], state["voters"], state["quorum"]) == ("healthy", 3, 2)

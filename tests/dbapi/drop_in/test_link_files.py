@@ -173,16 +173,20 @@ def test_removed_link_without_a_backup_is_rewritten_from_memory(tmp_path, habit)
 
 
 @pytest.mark.parametrize("is_told", [False, True])
-def test_sqlite_file_in_place_of_a_link_warns_once(tmp_path, own_log, monkeypatch, is_told):
+def test_sqlite_file_in_place_of_a_link_is_refused(tmp_path, monkeypatch, is_told):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     monkeypatch.setenv(VARIABLE, json.dumps({str(file): URL} if is_told else {}))
     with closing(sqlite3.connect(tmp_path / "new.db")) as new:
         new.execute("CREATE TABLE t (a)")
     (tmp_path / "new.db").replace(file)
-    assert find_database(file) == find_database(file) == (URL if is_told else None)
-    (message,) = own_log.messages
-    assert ("is ignored" if is_told else f"`rm -f {backup_path(file)}`") in message
+    with pytest.raises(sqlite3.OperationalError, match="replaced by a local file") as caught:
+        find_database(file)
+    assert f"`rm -f {backup_path(file)}`" in caught.value.hint
+    assert ("without --link" in caught.value.hint) == is_told
+
+    file.rename(tmp_path / "away.db")
+    assert find_database(file) == URL
 
 
 def test_link_is_forgotten_when_its_backup_is_deleted_too(tmp_path, own_log):
