@@ -21,13 +21,18 @@ _WORDS = ", ".join(map(literal, BOOLEANS))
 _TRUE_WORDS = ", ".join(literal(word) for word, value in BOOLEANS.items() if value)
 
 
-def check_names_words(connection: Connection[Any], table: str, column: Column) -> bool:
-    """Whether a CHECK compares this column with a word such as 't'."""
+def definition_of(connection: Connection[Any], table: str) -> str | None:
+    """Return the CREATE TABLE of a table; None for a view or a virtual table."""
     row = connection.execute(_DEFINITION, (table,)).fetchone()
-    if row is None:  # a view or a virtual table
+    return None if row is None else str(row[0])
+
+
+def check_names_words(table: str, definition: str | None, column: Column) -> bool:
+    """Whether a CHECK compares this column with a word such as 't'."""
+    if definition is None:
         return False
 
-    checks = Definition.parse(table, row[0]).clauses("CHECK")
+    checks = Definition.parse(table, definition).clauses("CHECK")
     return any(fold(column.name) in _compared_with_words(check) for check, _ in checks)
 
 
@@ -39,15 +44,11 @@ def _compared_with_words(check: Clause) -> Iterator[str]:
             yield from (token.name for token in check.references if token in condition)
 
 
-def stored_words(connection: Connection[Any], table: str, column: Column) -> list[str]:
-    """Return a note with the repair if the column already holds a word such as 't'."""
+def repair_of_words(connection: Connection[Any], table: str, column: Column) -> str | None:
+    """Return the UPDATE that stores 1 and 0, if the column already holds a word such as 't'."""
     name = quoted(column.name)
     word = f"lower(trim({name}))"
     where = f"WHERE {word} IN ({_WORDS})"
     if not connection.execute(f"SELECT 1 FROM {quoted(table)} {where} LIMIT 1").fetchall():
-        return []
-    return [
-        f"column {column.name} already holds true or false as words, but the new rows get 1 and 0,"
-        " so a comparison finds only some rows; unless your program needs the words, convert them"
-        f" with: UPDATE {quoted(table)} SET {name} = {word} IN ({_TRUE_WORDS}) {where}"
-    ]
+        return None
+    return f"UPDATE {quoted(table)} SET {name} = {word} IN ({_TRUE_WORDS}) {where}"

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from dqlite_dbapi.cli.csv_load.inference import as_blob, as_boolean, as_number, with_point
 from dqlite_dbapi.sql.ddl import affinity
 
 #: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
 _FOR_NUMBERS = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)
-#: Signs that SQLite does not know, and exponents, in values that each end with a NUL.
-_UNUSUAL = ("(", "\N{MINUS SIGN}", "\N{EN DASH}", "-\0", "- ", "e", "E")
-_EXACT_DIGITS = 15
 
 
 class Column(NamedTuple):
@@ -22,7 +18,6 @@ class Column(NamedTuple):
 
     name: str
     declared: str
-    keeps_words: bool = False  #: a BOOLEAN column in which `t` and `f` are not converted
 
     @property
     def affinity(self) -> str:
@@ -48,43 +43,6 @@ class Column(NamedTuple):
     def is_blob(self) -> bool:
         """Whether the type says that all values are bytes."""
         return "BLOB" in self.declared.upper()
-
-
-def converter(
-    column: Column, null: str | None, decimal_comma: bool, has_groups: bool
-) -> Callable[[Sequence[str]], Sequence[object]]:
-    """Return a function that converts CSV texts to the values to store in the column."""
-    is_text = column.affinity == "TEXT"
-    is_numeric = column.is_numeric
-    missing = {null} if is_text else {null, ""}
-    is_blob = column.is_blob
-    has_comma = decimal_comma and not is_text
-
-    def convert(texts: Sequence[str]) -> Sequence[object]:
-        values: Sequence[Any] = texts
-        if is_blob:
-            values = list(map(as_blob, values))
-        elif has_comma:
-            values = [with_point(value, has_groups) for value in values]
-
-        if is_numeric and not is_blob and _may_be_misread(values):
-            values = list(map(as_number, values))
-        elif column.is_boolean and not column.keeps_words:
-            values = list(map(as_boolean, values))
-
-        if missing.isdisjoint(texts):
-            return values
-        return [None if text in missing else new for text, new in zip(texts, values, strict=True)]
-
-    return convert
-
-
-def _may_be_misread(values: Sequence[str]) -> bool:
-    """Whether SQLite may misread one of these numbers."""
-    text = "\0".join((*values, ""))
-    if any(sign in text for sign in _UNUSUAL):
-        return True
-    return "." in text and max(map(len, values)) > _EXACT_DIGITS
 
 
 def unique_names(header: Iterable[str]) -> list[str]:

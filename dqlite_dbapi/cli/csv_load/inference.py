@@ -11,9 +11,9 @@ from math import isfinite
 from unicodedata import normalize
 
 #: Common placeholders for a missing value. They do not affect the column's type.
-MISSING = frozenset({
-    "", "-", "--", ".", "?", "#N/A", "N/A", "n/a", "NA", "NULL", "null", "None", "NaN", "nan",
-    "\\N",
+_MISSING = frozenset({
+    "", "-", "--", "\N{EN DASH}", "\N{EM DASH}", ".", "?", "#n/a", "n/a", "n.a.", "na", "<na>",
+    "null", "(null)", "none", "nan", "\\n",
 })  # fmt: skip
 #: Numbers that fit both types. A leading zero belongs to a text, such as a postcode.
 _SHORT = "0|-?[1-9][0-9]{0,14}"
@@ -34,23 +34,14 @@ _MINUS = "-\N{MINUS SIGN}\N{EN DASH}"
 _SIGNED = re.compile(
     rf"\(([0-9.][0-9.,\s]*)\)|([0-9.][0-9.,\s]*)[{_MINUS}]|[{_MINUS}]([0-9.].*)|\+([0-9.].*)"
 ).fullmatch
-_WITH_COMMA = re.compile(r"-?(?:[0-9]+|[0-9]{1,3}(?:\.[0-9]{3})+)(?:,[0-9]+)?").fullmatch
 #: A number, perhaps with commas, such as 1,5 or 1,234.50 or, in French, 1 234,50.
 _MAYBE_COMMA = re.compile(r"-?[0-9]+(?:[.,\s][0-9]{3})*(?:[.,][0-9]+)?").fullmatch
-#: A comma that cannot separate thousands.
-_DECIMAL_COMMA = re.compile(r",(?:[0-9]{1,2}|[0-9]{4,})(?![0-9,])").search
-#: Numbers whose thousands are separated by points. `192.168.100.101` does not match.
-_GROUPED = re.compile(r"-?[1-9][0-9]{0,2}(?:(?:\.[0-9]{3})+,[0-9]+|(?:\.[0-9]{3}){1,2})").fullmatch
-#: Numbers whose thousands are separated by blanks. Without a comma, `552 100 554` may be a key.
-_SPACED = re.compile(
-    r"-?[1-9][0-9]{0,2}(?:(?:[ \xa0\u202f][0-9]{3})+,[0-9]+|(?:[\xa0\u202f][0-9]{3})+)"
-).fullmatch
-_UNIT = (
-    r"(?:[A-Z]{0,2}[$\xa2-\xa5\u20a0-\u20c0\u5143\u5186]|%|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD"
+CURRENCY = (
+    r"[A-Z]{0,2}[$\xa2-\xa5\u20a0-\u20c0\u5143\u5186]|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD"
     r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|Rs\.?"
-    # Credit and debit: after a number, or before one with cents. DR-1 and CR7 are names.
-    r"|[CD][Rr](?![^.,]*[0-9][^.,]*\Z))"
 )
+#: Credit and debit stand after a number, or before one with cents. DR-1 and CR7 are names.
+_UNIT = rf"(?:{CURRENCY}|%|[CD][Rr](?![^.,]*[0-9][^.,]*\Z))"
 _DIGITS = r"[0-9]+(?:[.,'\u2019\s][0-9]{2,3})*(?:[.,][0-9]+)?"
 #: Numbers as they are printed: with a currency or a percent sign, or with groups of digits.
 _AMOUNT = re.compile(
@@ -62,6 +53,7 @@ _AMOUNT = re.compile(
 #: A blob as `sql --format csv` writes it.
 _BLOB = re.compile("x'([0-9a-f]*)'").fullmatch
 BOOLEANS = {"t": 1, "true": 1, "yes": 1, "f": 0, "false": 0, "no": 0}
+BOOLEANS |= {"y": 1, "on": 1, "n": 0, "off": 0}  # PostgreSQL reads these too
 _MAX_LENGTH = 400  #: characters of a number
 _MAX_WORDS = 500  #: words after which a column that has more words than numbers is certainly text
 
@@ -71,10 +63,12 @@ _MAX_WORDS = 500  #: words after which a column that has more words than numbers
 _UNCLEAR = rf"\0(?!(?:{_SHORT}|-?(?:0|[1-9][0-9]{{0,6}})?\.[0-9]{{1,8}}|)\0)"
 _ALL_UNCLEAR = re.compile(rf"{_UNCLEAR}([^\0]+)").findall
 _UNCLEAR_NUMBERS = re.compile(rf"{_UNCLEAR}({_LITERAL})(?=\0)").findall
-_DECIMALS = re.compile(r"\.([0-9]+)[ )-]*\0").findall
-_PADDED = re.compile(r"\.([0-9]*0)[ )-]*\0").findall
-_WHOLE = re.compile(r"\0 *[-+]?[0-9]+ *\0").search
-_PADDED_WHOLE = re.compile(r"\0( *[-+]?[0-9]+\.0+ *)\0").search
+#: Numbers that no version is: negative ones, large ones, and those with a zero as in 3.05.
+_NO_VERSION = re.compile(r"\0-[0-9.]|[0-9]{5}|\.0[0-9]").search
+_VERSIONS = re.compile(r"\0([0-9]+)\.([0-9]+)(?=\0)").findall
+#: Values such as 14a, 1.2.1 and V10.1, which suggest that the numbers beside them are codes too.
+_LIKE_CODE = re.compile(r"[0-9].*|(?=.*[0-9])[\w./-]+", re.DOTALL).fullmatch
+_EXACT_DIGITS = 15
 
 
 class Form(Enum):
@@ -104,7 +98,22 @@ _FITTING = {
 
 def is_missing(value: str) -> bool:
     """Whether a value is blank, or a placeholder such as NA."""
-    return value in MISSING or value.isspace()
+    return len(value) <= _MAX_LENGTH and value.strip().lower() in _MISSING
+
+
+def is_literal(value: str) -> bool:
+    """Whether SQLite stores the text as a number in a column of numbers."""
+    return _IS_LITERAL(value) is not None
+
+
+def is_code(value: str) -> bool:
+    """Whether the digits may identify something, as those of a postcode do."""
+    return _CODE(value) is not None
+
+
+def unclear_values(text: str) -> list[str]:
+    """Return the values that are not plainly numbers. In `text`, a NUL stands around each."""
+    return _ALL_UNCLEAR(text)
 
 
 def form_of(value: str) -> Form:
@@ -159,15 +168,32 @@ def _with_usual_sign(text: str) -> str:
     return match[4] or f"-{match[1] or match[2] or match[3]}"
 
 
-def as_number(value: str) -> float | str:
-    """Write the sign of a number as SQLite reads it; other texts stay as they are.
+def as_numbers(literals: Sequence[str], *, is_typed: bool) -> Sequence[object]:
+    """Return the values to store for a column of numbers. `is_typed`: SQLite converts texts there.
 
-    A fraction becomes a float here, since SQLite may miss the last of its 17 digits.
+    A long fraction becomes a float here, since SQLite may miss the last of its 17 digits.
     """
-    if _REAL(value):
-        return float(value)
-    plain = _with_usual_sign(value.strip(" "))
-    return plain if plain != value and form_of(value) is Form.SIGNED else value
+    if not is_typed:
+        return [_as_number(each) if _IS_LITERAL(each) else each for each in literals]
+
+    text = "".join(literals)
+    if "e" in text.lower() or ("." in text and max(map(len, literals)) > _EXACT_DIGITS):
+        return [float(each) if _REAL(each) else each for each in literals]
+    return literals
+
+
+def _as_number(literal: str) -> float:
+    is_whole = literal.strip().lstrip("+-").isdigit() and len(literal) < _MAX_LENGTH
+    return int(literal) if is_whole and abs(int(literal)) < _INT64_LIMIT else float(literal)
+
+
+def _is_rounded(literal: str) -> bool:
+    """Whether a column of numbers would store another number."""
+    if len(literal) > _MAX_LENGTH or not isfinite(number := _as_number(literal)):
+        return True
+    if not number:  # the exponent may be too large for a Decimal
+        return bool(re.match(r"[^eE]*[1-9]", literal))
+    return Decimal(literal) not in (Decimal(number), Decimal(repr(number)))
 
 
 def as_boolean(value: str) -> int | str:
@@ -181,28 +207,6 @@ def as_blob(value: str) -> bytes | str:
     return value if match is None else bytes.fromhex(match[1])
 
 
-def with_point(value: str, is_grouped: bool = True) -> str:
-    """Write a number with a decimal point instead of a comma; other texts stay as they are.
-
-    `is_grouped`: 1.234 is more than a thousand.
-    """
-    number = value.strip(" ")
-    if "," in number:
-        number = _with_usual_sign(number)
-    if is_grouped and _GROUPED(number):
-        number = number.replace(".", "")
-    elif _SPACED(number):
-        number = "".join(number.split())
-    return number.replace(",", ".") if "." not in number and _WITH_COMMA(number) else value
-
-
-def is_grouped(column: Sequence[str]) -> bool:
-    """Whether no number has a point that cannot separate thousands, as in 52.5201."""
-    if "." not in "".join(column):  # faster than the loop
-        return True
-    return all(_GROUPED(value) for value in column if "." in value and _REAL(value))
-
-
 class ColumnStats:
     """Statistics of a column's values so far, in bounded memory.
 
@@ -213,13 +217,12 @@ class ColumnStats:
         self._converts = converts
         self._counts: Counter[Form] = Counter()
         self.first: dict[Form, str] = {}  #: the first value of each form but SHORT
-        self.number = ""  #: the first number or amount
         self.too_long: str | None = None  #: the first integer that no float has
-        self.has_decimal_comma = False  #: whether there is a number such as 3,45
-        self._min_decimals = _MAX_LENGTH  # decimals of a fraction
-        self._padded = (0, "")  # the most decimals that end with a zero, and a value with them
-        self._has_whole = False
-        self._padded_whole: str | None = None  # such as 250.0
+        self.rounded: str | None = None  #: the first number that no type for numbers has
+        self.word: str | None = None  #: the first word that is not like a code
+        self.has_other_words = False  #: whether any other value is not a number
+        #: For the part before the point: the fewest decimals, and the longest that end with a zero.
+        self._versions: dict[str, tuple[int, str]] | None = {}
 
     def add(self, values: Sequence[str]) -> None:
         """Count more values. Batches of a thousand are faster than single values."""
@@ -235,10 +238,7 @@ class ColumnStats:
             form = form_of(value)
             counts[form] += count
             self.first.setdefault(form, value)
-            if form is Form.COMMA and _DECIMAL_COMMA(value):
-                self.has_decimal_comma = True
-            if form is Form.LONG and self.too_long is None and float(value) != int(value):
-                self.too_long = value
+            self._add_example(value, form)
 
         # The remaining values are plain numbers, so each point among them is one fraction.
         if not is_text:
@@ -249,33 +249,36 @@ class ColumnStats:
                 others = set(unclear)
                 self.first[Form.REAL] = next(v for v in values if "." in v and v not in others)
 
-        if not self.number and self._count(*_NUMBERS, *_AMOUNTS):
-            self.number = next(each for each in values if form_of(each) in _NUMBERS + _AMOUNTS)
-        self._has_whole = self._has_whole or _WHOLE(text) is not None
-        if "." in text:
-            self._add_decimals(text, values)
+        if self._versions is not None and _NO_VERSION(text):
+            self._versions = None
+        if self._versions is not None:
+            for whole, decimals in set(_VERSIONS(text)):
+                fewest, padded = self._versions.get(whole, (_MAX_LENGTH, ""))
+                if decimals.endswith("0"):
+                    padded = max(padded, decimals, key=len)
+                self._versions[whole] = (min(fewest, len(decimals)), padded)
 
-    def _add_decimals(self, text: str, values: Sequence[str]) -> None:
-        self._min_decimals = min([self._min_decimals, *map(len, _DECIMALS(text))])
-        if len(max(_PADDED(text), key=len, default="")) > self._padded[0]:
-            for value in values:
-                decimals = len("".join(_PADDED(f"{value}\0")))
-                if decimals > self._padded[0] and form_of(value) in (Form.REAL, Form.SIGNED):
-                    self._padded = (decimals, value)
-
-        if self._padded_whole is None and (match := _PADDED_WHOLE(text)):
-            self._padded_whole = match[1]
+    def _add_example(self, value: str, form: Form) -> None:
+        if form is Form.LONG and self.too_long is None and float(value) != int(value):
+            self.too_long = value
+        elif form in (Form.CODE, Form.INEXACT) and self.rounded is None and _is_rounded(value):
+            self.rounded = value
+        elif form is Form.WORDS and self.word is None and not _LIKE_CODE(value):
+            self.word = value
+        elif form is Form.WORDS and value != self.word:
+            self.has_other_words = True
 
     @property
-    def padded(self) -> str | None:
-        """A value whose trailing zeros may be significant: 3.10 beside 3.9, 250.0 beside 251.
+    def version(self) -> str | None:
+        """A value such as 3.10 beside 3.9, if all values could be versions."""
+        found = (self._versions or {}).items()
+        longer = (f"{whole}.{padded}" for whole, (fewest, padded) in found if len(padded) > fewest)
+        return min(longer, default=None)
 
-        None if all have as many decimals, as amounts do, or as few as they need.
-        """
-        decimals, value = self._padded
-        if decimals > self._min_decimals:
-            return value
-        return self._padded_whole if self._has_whole else None
+    @property
+    def has_fractions(self) -> bool:
+        """Whether some values have decimals or a unit."""
+        return bool(self._count(Form.REAL, Form.COMMA, Form.AMOUNT))
 
     def _count(self, *forms: Form) -> int:
         return sum(self._counts[form] for form in forms)

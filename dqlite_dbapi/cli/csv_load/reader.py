@@ -9,12 +9,15 @@ from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from itertools import accumulate, chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 import click
 
+from dqlite_dbapi.cli.csv_load.inference import is_literal
+from dqlite_dbapi.cli.csv_load.title import IsHeader, find_title
 from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 
 #: Names of files that are read as CSV; values in the second and third are separated by tabs.
@@ -119,11 +122,11 @@ class CsvFile:
     """A CSV file, which can be read several times.
 
     `separator`: None to recognise it. `encoding`: None for UTF-8. `has_quotes`: False if quotes
-    belong to the values. `skip`: lines above the table. `report` is called with the number of bytes
-    that were read, the total, and a title. `pad`: rows may lack their last values, which are then
-    empty.
+    belong to the values, None if that may be doubted. `skip`: lines above the table. `report` is
+    called with the number of bytes that were read, the total, and a title. `pad`: rows may lack
+    their last values, which are then empty.
 
-    Raises `ClickException` if the separator is not clear, or the file is a pipe or an SQL script.
+    Raises `ClickException` if the file is a pipe or an SQL script.
     """
 
     def __init__(
@@ -132,7 +135,7 @@ class CsvFile:
         separator: str | None = None,
         encoding: str | None = None,
         report: Report = lambda done, total, title: None,
-        has_quotes: bool = True,
+        has_quotes: bool | None = None,
         skip: int = 0,
         *,
         pad: bool = False,
@@ -148,14 +151,19 @@ class CsvFile:
         self._report = report
         self._pad = pad
         self._kept: int | None = None  # the number of columns, if the last ones are left out
-        self._quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
+        self._has_quotes = has_quotes
+        self._quoting: Any = csv.QUOTE_NONE if has_quotes is False else csv.QUOTE_MINIMAL
+        self.repeated: list[str] | None = None  #: the header, which is left out if it comes again
+        self.total: list[str] | None = None  #: the row of totals, which is left out
+        self._left_out = 0  # the number of rows that are left out
 
         with opened_text(path, encoding) as file:
             for _ in islice(file, skip):
                 pass
             sample = file.read(_SAMPLE)
             self._refuse_other_kinds(sample, separator)
-            is_open = has_quotes and self._size > _MAX_OPEN_VALUE and _has_odd_quotes(sample, file)
+            is_large = has_quotes is not False and self._size > _MAX_OPEN_VALUE
+            is_open = is_large and _has_odd_quotes(sample, file)
         csv.field_size_limit(_MAX_OPEN_VALUE if is_open else _MAX_VALUE)
 
         lines = list(io.StringIO(sample, newline=""))
@@ -167,14 +175,32 @@ class CsvFile:
         if len(sample) == _SAMPLE:
             del lines[-1:]  # it may be cut
 
-        self.separator = separator or (sep_line and sep_line[1]) or self._sniff_separator(lines)
-        # `name, age`: the blank belongs to the separator.
-        blank = f"{self.separator} "
-        first = lines[0] if lines else ""
-        self._has_blanks = blank in first and first.count(blank) == first.count(self.separator)
-
+        self._sample = lines
+        self._given = separator or (sep_line[1] if sep_line else None)
         self._merged: list[str] | None = None  # the first row that may be several
-        self._unquoted = _needless_quotes(lines) if has_quotes and self.separator == "\t" else None
+
+    @cached_property
+    def separator(self) -> str:
+        """The separator. Raises `ClickException` if it is not clear."""
+        return self._given or self._sniff_separator(self._sample)
+
+    @cached_property
+    def _has_blanks(self) -> bool:
+        """Whether a blank belongs to the separator, as in `name, age`."""
+        blank = f"{self.separator} "
+        first = "".join(self._sample[:1])
+        return blank in first and first.count(blank) == first.count(self.separator)
+
+    def skip_title(self, is_header: IsHeader) -> list[str]:
+        """Leave out the lines above a header, before anything else is read; return a note on it."""
+        separators = self._given or _SEPARATORS
+        count, separator = find_title(self._sample, separators, self._quoting, is_header)
+        if not count:
+            return []
+        self._given = separator
+        self._skipped += count
+        del self._sample[:count]
+        return [f"the table begins in line {self._skipped + 1}; the lines above it are left out"]
 
     def _refuse_other_kinds(self, sample: str, separator: str | None) -> None:
         # With a separator that it lacks, each line is one value: JSON Lines can be loaded so.
@@ -185,25 +211,33 @@ class CsvFile:
             raise click.ClickException(f"{self.path} is an SQL script; give it a name *.sql")
 
     def notes(self) -> list[str]:
-        """Return notes on quotation marks that may belong to the values, after all was read."""
-        hint = "if the quotation marks belong to the values, load the file with --no-quotes"
+        """Return a note on the rows that are left out, after all were read."""
+        what = f"{self._left_out} of the lines have no values, the totals or the header again"
+        return [f"{what}, and are left out"] if self._left_out else []
+
+    def doubt_of_quotes(self) -> str | None:
+        """Say where quotation marks may belong to the values, after all was read."""
+        if self._has_quotes is not None:
+            return None
+
+        hint = "use --no-quotes if the marks belong to the values, and otherwise --quotes"
         if self._merged is not None:
             merged = self._merged[: self._kept]
             line = next(row.line for row in self.numbered_rows() if row.values == merged)
             at = next(at for at, value in enumerate(self._merged, 1) if _LINE_END.search(value))
             last = line + len(_LINE_END.findall("\0".join(self._merged)))
-            return [
-                f"lines {line} to {last} look like rows, but became one, since a quotation mark in"
-                f" column {at} of the first is closed in a later one; {hint}"
-            ]
+            return (
+                f"lines {line} to {last} look like rows, but would become one, since a quotation"
+                f" mark in column {at} of the first is closed in a later one; {hint}"
+            )
 
-        if self._unquoted is not None:
-            line, at = self._unquoted
-            return [
-                f"the value in column {at} of line {self._skipped + line} has lost its quotation"
+        if self.separator == "\t" and (unquoted := _needless_quotes(self._sample)):
+            line, at = unquoted
+            return (
+                f"the value in column {at} of line {self._skipped + line} would lose its quotation"
                 f" marks, although other values have such marks without being quoted; {hint}"
-            ]
-        return []
+            )
+        return None
 
     def drop_empty_last_columns(self, keep: int) -> None:
         """From now on, leave out the last columns that are empty in each line, even the first.
@@ -232,6 +266,7 @@ class CsvFile:
             reader = self._reader(lines)
             width = 0
             rows = [[""]]
+            left_out = 0
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
                 is_valid = True
@@ -248,6 +283,7 @@ class CsvFile:
                     )
 
                 cleaned = rows
+                is_first = not width
                 if not width or set(map(len, rows)) != {width}:
                     cleaned = [row for row in rows if row and not _is_blank(row, width)]
                     width = width or len(next(iter(cleaned), ()))
@@ -262,8 +298,20 @@ class CsvFile:
                     self._merged = next(filter(self._looks_merged, cleaned), None)
                 if self._kept is not None:
                     cleaned = [row[: self._kept] for row in cleaned]
+                has_other = self.repeated in cleaned or self.total in cleaned
+                if has_other or not all(map(str.strip, map("".join, cleaned))):
+                    head = cleaned[:is_first]
+                    rest = [row for row in cleaned[is_first:] if not self._is_left_out(row)]
+                    left_out += len(cleaned) - len(head) - len(rest)
+                    cleaned = head + rest
                 if cleaned:
                     yield cleaned
+            self._left_out = left_out
+
+    def _is_left_out(self, values: list[str]) -> bool:
+        """Whether a row repeats the header, has the totals, or has only separators."""
+        is_empty = len(values) > 1 and not "".join(values).strip()
+        return is_empty or values in (self.repeated, self.total)
 
     def _fit_width(self, values: list[str], width: int) -> list[str]:
         """Leave out empty values that the first line lacks, as some banks write; or pad a row."""
@@ -272,10 +320,17 @@ class CsvFile:
         return values if len(values) <= width or any(values[width:]) else values[:width]
 
     def _looks_merged(self, values: list[str]) -> bool:
-        """Whether a row has several lines, each with as many separators as a row needs."""
-        lines = list(filter(None, _LINE_END.split(self.separator.join(values))))
-        counts = {line.count(self.separator) for line in lines}
-        return len(lines) > 1 and counts == {len(values) - 1}
+        """Whether a row has several lines, each with as many separators as a row needs.
+
+        Programs quote what they separate by other signs than tabs, and an address has line ends and
+        commas. So the lines must also have numbers in the same columns.
+        """
+        lines = filter(None, _LINE_END.split(self.separator.join(values)))
+        rows = [line.split(self.separator) for line in lines]
+        if len(rows) <= 1 or {len(row) for row in rows} != {len(values)}:
+            return False
+        numbers = (all(map(is_literal, column)) for column in zip(*rows, strict=True))
+        return self.separator == "\t" or any(numbers)
 
     def _reader(self, lines: Iterable[str]) -> Any:
         return csv.reader(
@@ -304,7 +359,9 @@ class CsvFile:
                             raise csv.Error(_wrong_width(row, width, first))
                         if "\0" in "".join(values):
                             raise csv.Error("a value contains a NUL character")
-                        yield Row(begin, row.values[: self._kept])
+                        kept = row.values[: self._kept]
+                        if begin == first or not self._is_left_out(kept):
+                            yield Row(begin, kept)
                     begin = self._skipped + reader.line_num + 1
 
     @contextmanager
@@ -389,5 +446,5 @@ def _is_uniform(widths: list[int]) -> bool:
 
 
 def _is_blank(values: list[str], width: int) -> bool:
-    """Whether a line has only blanks. In a table with one column, that is a value."""
-    return len(values) == 1 != width and not values[0].strip()
+    """Whether a line has only blanks, or no value above the table. One column may have blanks."""
+    return (len(values) == 1 != width or not width) and not "".join(values).strip()

@@ -51,11 +51,11 @@ def test_a_header_says_which_columns_the_values_are_for(run, url, tmp_path):
 
 
 def test_empty_field_is_an_empty_string_in_text_columns_and_null_in_others(run, url, tmp_path):
-    run("sql", url, "CREATE TABLE town (name VARCHAR(20) NOT NULL, size)")
+    run("sql", url, "CREATE TABLE town (id INT, name VARCHAR(20) NOT NULL, size)")
     file = tmp_path / "town.csv"
-    file.write_text(",\n", encoding="utf-8")
+    file.write_text("1,,\n", encoding="utf-8")
     assert run("load", url, file).exit_code == exit_status.DONE
-    assert read(url, "SELECT * FROM town") == [("", None)]
+    assert read(url, "SELECT * FROM town") == [(1, "", None)]
 
 
 def test_overwrite_flag_is_refused_for_csv_files(run, url, tmp_path):
@@ -76,13 +76,13 @@ def test_long_value_is_loaded_and_invalid_utf8_is_refused(run, url, tmp_path):
     assert read(url, "SELECT length(word) FROM word") == [(200_000,)]
 
 
-def test_rows_of_separators_only_are_reported(run, url, tmp_path):
+def test_rows_of_separators_only_are_left_out_with_a_note(run, url, tmp_path):
     """`sql --format csv` writes a row of NULLs so, and spreadsheets what lies below a table."""
     file = tmp_path / "town.csv"
     file.write_text("name,size\nBonn,3\n,\n,\n", encoding="utf-8")
     done = run("load", url, file)
-    assert "2 of the rows have no values" in done.stderr
-    assert read(url, "SELECT count(*) FROM town") == [(3,)]
+    assert "2 of the lines have no values" in done.stderr
+    assert read(url, "SELECT count(*) FROM town") == [(1,)]
 
 
 def test_exported_blobs_are_loaded_back_unchanged(run, books, tmp_path):
@@ -181,13 +181,12 @@ def test_options_set_separator_encoding_decimal_sign_and_column_type(run, url, t
         ('id,size\n1,2\n2,"Red" wine\n3,4\n', "line 3: there is text after"),
         ('id,size\n1,"say \\"yes\\" now"\n', "line 2: there is text after"),
         ("name;price,EUR\nAnn;3,50\n", "--separator"),
-        ("Prices of May\n\nname;price\nAnn;3\nBo;4\n", "column names"),
-        ("Prices of May,,\nname,price,city\nAnn,3,Rome\n", "title"),
-        ("```\nname\tprice\nAnn\t3\nBo\t4\n```\n", "column names"),
+        ("Prices of May\n\nname;city\nAnn;Rome\nBo;Lund\n", "column names"),
+        ("Prices of May,,\nname,job,city\nAnn,cook,Rome\n", "title"),
+        ("```\nname\tprice\nAnn\t3\nBo\t4\n```\n", "line 5: 1 values instead of 2"),
         ("a,b\n1,2\n3\n", "line 3: 1 values instead of 2"),
-        ("From;1 May\n\nname;price;city\nAnn;3;Rome\n", "--skip 2"),
+        ("From;1 May\nname;price;city\nAnn;3;Rome\n", "--skip 1"),
         ("a,b\n1,2\n3,\0\n", "NUL character in line 3"),
-        ("a;b;zip;sim\n1;2,5;01234;89445001021983048261\n2;3;2;3\n", None),
         ("a,b\n1,M\u00fcller\n", "is not in UTF-8: it has the byte 0xfc at offset 7"),
     ],
 )
@@ -195,11 +194,6 @@ def test_malformed_file_fails_and_creates_no_table(run, url, tmp_path, text, nam
     file = tmp_path / "size.csv"
     file.write_bytes(text.encode("latin-1"))
     done = run("load", url, file)
-    if named is None:
-        assert done.exit_code == exit_status.DONE
-        assert "--decimal-comma" in done.stderr
-        assert len(done.stderr.splitlines()) == 1
-        return
     assert done.exit_code == exit_status.FAILED
     assert named in done.stderr
     assert len(done.stderr.splitlines()) == 1
@@ -220,7 +214,7 @@ def test_inferred_column_types_preserve_each_value(run, url, tmp_path):
     file = tmp_path / "value.csv"
     for kind, values in VALUES.items():
         for value in values:
-            file.write_text(f"a,b\n{value},-\n,\n", encoding="utf-8")
+            file.write_text(f"a,b\n{value},-\n,x\n", encoding="utf-8")
             assert run("load", url, file).exit_code == exit_status.DONE
             (found, dash), _ = read(url, "SELECT a, b FROM value")
             assert read(url, "SELECT type FROM pragma_table_info('value')")[0] == (kind,), value
@@ -234,24 +228,11 @@ def test_a_placeholder_for_missing_values_changes_no_type(run, url, tmp_path):
     text = "name,age,none\nAnn,41,\nBo,-,\nBo,\\N,\nCy,1234567890123456,\n"
     file.write_text(text, encoding="utf-8")
     assert run("load", url, file).exit_code == exit_status.DONE
-    ages = [(41,), ("-",), ("\\N",), (1234567890123456,)]
+    ages = [(41,), (None,), (None,), (1234567890123456,)]
     assert read(url, "SELECT age FROM age") == ages
     file.write_text("name,age,none\nDi,-,01234\n", encoding="utf-8")
     assert run("load", url, file, "--null", "-").exit_code == exit_status.DONE
     assert read(url, "SELECT age, none FROM age WHERE name = 'Di'") == [(None, "01234")]
-
-
-@pytest.mark.parametrize(
-    ("first", "is_row"),
-    [("1,Ann", True), ("Ann,2024-02-29", True), ("country,2019", False), ("q1,2nd", False)],
-)
-def test_header_that_looks_like_data_gets_a_warning(run, url, tmp_path, first, is_row):
-    """PostgreSQL's COPY and MySQL write no column names, unless they are told to."""
-    file = tmp_path / "people.csv"
-    file.write_text(f"{first}\n2,Bo\n", encoding="utf-8")
-    done = run("load", url, file)
-    assert done.exit_code == exit_status.DONE
-    assert ("the first line became the names" in done.stderr) == is_row
 
 
 def test_no_quotes_flag_keeps_quotation_marks_in_values(run, url, tmp_path):
@@ -265,22 +246,11 @@ def test_no_quotes_flag_keeps_quotation_marks_in_values(run, url, tmp_path):
     assert read(url, "SELECT name FROM title") == [(name,) for name in names]
 
 
-def test_commas_between_thousands_are_reported(run, url, tmp_path):
-    """SQLite's sum() of such texts is wrong."""
-    file = tmp_path / "bill.csv"
-    file.write_text('item,cost,size\nbox,"1,234.50","1,2,3"\npen,0.99,"4,5"\n', encoding="utf-8")
-    (note,) = run("load", url, file).stderr.splitlines()
-    assert "column cost has numbers with a comma" in note
-    assert read(url, "SELECT cost FROM bill") == [("1,234.50",), ("0.99",)]
-
-
 def test_decimal_comma_flag_reads_points_as_thousands_separators(run, url, tmp_path):
     """As spreadsheets and banks write them where the decimal sign is a comma."""
     file = tmp_path / "city.csv"
     rows = ["1.234,56;126.949;52.5201;192.168.100.101", "-2.000;3.677.472;13.405;192.168.100.102"]
     file.write_text("\n".join(["debt;people;place;host", *rows, "7,5;9;1;"]), encoding="utf-8")
-    assert "debt has numbers with a comma" in run("load", url, file).stderr
-    run("sql", url, "DROP TABLE city")
     for _ in range(2):  # into a new table, and into one that is there
         assert run("load", url, file, "--decimal-comma").exit_code == exit_status.DONE
         assert read(url, "SELECT * FROM city") == [
@@ -289,29 +259,6 @@ def test_decimal_comma_flag_reads_points_as_thousands_separators(run, url, tmp_p
             (7.5, 9, 1, ""),
         ]
         run("sql", url, "DELETE FROM city")
-
-
-@pytest.mark.parametrize(("price", "is_noted"), [("3,45", True), ("3,450", False)])
-def test_ambiguous_points_in_a_file_with_decimal_commas_get_a_warning(
-    run, url, tmp_path, price, is_noted
-):
-    file = tmp_path / "stock.tsv"
-    file.write_text(f"price\tcount\n{price}\t1.200\n2\t3.400\n", encoding="utf-8")
-    done = run("load", url, file)
-    assert done.exit_code == exit_status.DONE
-    assert ("column count has numbers such as 1.500" in done.stderr) == is_noted
-
-
-@pytest.mark.parametrize(
-    ("value", "is_amount"), [("DR-1", False), ("CR7", False), ("12 CR", True), ("DR 1.50", True)]
-)
-def test_amounts_with_cr_or_dr_get_a_warning_but_similar_codes_do_not(
-    run, url, tmp_path, value, is_amount
-):
-    file = tmp_path / "entry.csv"
-    file.write_text(f"id,entry\n1,{value}\n2,{value}\n", encoding="utf-8")
-    assert ("formatted amounts" in run("load", url, file).stderr) == is_amount
-    assert read(url, "SELECT entry FROM entry") == [(value,), (value,)]
 
 
 def test_short_rows_are_padded_on_request(run, url, tmp_path):
@@ -342,36 +289,12 @@ def test_decimal_comma_flag_reads_blanks_and_trailing_signs_in_numbers(run, url,
     file = tmp_path / "account.csv"
     rows = ["1 234,56; 7;552 100 554", "-2\u202f000,5;12;552 100 555", " 1.500,00-;  9;"]
     file.write_text("\n".join(["debt;count;company", *rows]), encoding="utf-8")
-    assert "debt has numbers with a comma" in run("load", url, file).stderr
-    run("sql", url, "DROP TABLE account")
     assert run("load", url, file, "--decimal-comma").exit_code == exit_status.DONE
     assert read(url, "SELECT * FROM account") == [
         (1234.56, 7, "552 100 554"),
         (-2000.5, 12, "552 100 555"),
         (-1500, 9, ""),
     ]
-
-
-def test_lossy_numbers_for_a_table_that_exists_are_reported(run, url, tmp_path):
-    run("sql", url, "CREATE TABLE sale (price REAL, pieces INTEGER, code TEXT)")
-    file = tmp_path / "sale.csv"
-    file.write_text("price;pieces;code\n1,5;1.000;1,5\n", encoding="utf-8")
-    price, pieces = run("load", url, file).stderr.splitlines()
-    assert "column price has numbers with a comma" in price
-    assert "column pieces has numbers such as 1.500" in pieces
-
-
-@pytest.mark.parametrize(("first", "is_told"), [("Vorname,Alter", True), ("Ann,NA", False)])
-def test_header_with_unknown_names_is_loaded_as_a_row_with_a_warning(
-    run, url, tmp_path, first, is_told
-):
-    run("sql", url, "CREATE TABLE people (name TEXT, age INTEGER)")
-    file = tmp_path / "people.csv"
-    file.write_text(f"{first}\nBo,5\n", encoding="utf-8")
-    done = run("load", url, file)
-    assert done.exit_code == exit_status.DONE
-    assert ("it became a row" in done.stderr) == is_told
-    assert read(url, "SELECT count(*) FROM people") == [(2,)]
 
 
 def test_column_that_the_table_lacks_is_reported(run, url, tmp_path):
@@ -405,15 +328,16 @@ def test_file_that_grows_during_the_load_fails_and_can_be_loaded_again(url, tmp_
     assert read(url, "SELECT text FROM log") == [("a",), ("abc",)]
 
 
-def test_type_flag_for_an_existing_column_is_ignored_with_a_warning(run, url, tmp_path):
+def test_type_flag_for_an_existing_column_is_refused_if_the_column_would_change_values(
+    run, url, tmp_path
+):
     run("sql", url, "CREATE TABLE town (zip INTEGER, name TEXT)")
     file = tmp_path / "town.csv"
     file.write_text("zip,name\n01234,Bonn\n", encoding="utf-8")
     done = run("load", url, file, "--type", "Zip=TEXT", "--type", "name=text")
-    assert done.exit_code == exit_status.DONE
-    kept, changed = done.stderr.splitlines()
-    assert kept == "dqlite-py: column zip keeps its type INTEGER, as the table exists"
-    assert "('01234' in line 2)" in changed
+    assert done.exit_code == exit_status.FAILED
+    assert "its type INTEGER would change ('01234' in line 2)" in done.stderr
+    assert "town has no column city" in run("load", url, file, "--type", "city=TEXT").stderr
 
 
 def test_header_with_duplicate_and_empty_names_is_loaded(run, url, tmp_path):
@@ -510,7 +434,7 @@ def test_failed_load_starts_over_if_its_rows_were_deleted(run, url, tmp_path):
 def test_batches_of_long_texts_are_limited_by_size(run, url, tmp_path):
     file = tmp_path / "page.csv"
     body = "word " * 100_000
-    file.write_text("n,body\n" + f"1,{body}\n" * 7 + "x,\n", encoding="utf-8")
+    file.write_text("n,body\n" + f"1,{body}\n" * 7 + "2,\n", encoding="utf-8")
     run("sql", url, "CREATE TABLE page (n INTEGER CHECK (n = 1), body)")
     done = run("load", url, file)
     assert done.exit_code == exit_status.FAILED

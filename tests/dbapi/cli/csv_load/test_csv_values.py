@@ -1,4 +1,4 @@
-"""`dqlite-py load` keeps each value of a CSV file, or a note names its column and a line."""
+"""`dqlite-py load` stores what a CSV file means, or names the line that is ambiguous."""
 
 from __future__ import annotations
 
@@ -55,75 +55,192 @@ KINDS = [
 
 @pytest.mark.parametrize("declared", [None, "INTEGER", "REAL", "STRING", "TEXT"])
 @pytest.mark.parametrize("seed", range(4))
-def test_random_values_are_stored_unchanged_or_get_a_warning(load, url, tmp_path, declared, seed):
+def test_random_values_keep_their_meaning_or_are_named(run, url, tmp_path, declared, seed):
     chance = random.Random(f"{declared} {seed}")
-    columns = []
-    for _ in range(10):
+    for number in range(10):
         kinds = chance.sample(KINDS, chance.choice([1, 1, 2]))
-        columns.append([chance.choices(kinds, [9, 1][: len(kinds)])[0](chance) for _ in range(30)])
-    names = [f"c{number}" for number in range(len(columns))]
-    file = tmp_path / "source"
-    with file.open("w", encoding="utf-8", newline="") as out:
-        csv.writer(out).writerows([names, *zip(*columns, strict=True)])
-    table = declared and ", ".join(f"{name} {declared}" for name in names)
-    notes = load(file.read_bytes().decode(), columns=table)
-    rows = list(CsvFile(tmp_path / "t.csv").numbered_rows())
-    for at, (name, texts) in enumerate(zip(names, columns, strict=True)):
-        stored = [value for (value,) in read(url, f"SELECT {name} FROM t")]
-        assert len(stored) == len(texts)
-        if told := re.search(rf"column {name} has .*?\((.*?) in line (\d+)\)", notes):
-            (row,) = (row for row in rows if row.line == int(told[2]))
-            assert told[1] == repr(row.values[at])
+        texts = [chance.choices(kinds, [9, 1][: len(kinds)])[0](chance) for _ in range(30)]
+        file = tmp_path / f"t{number}.csv"
+        with file.open("w", encoding="utf-8", newline="") as out:
+            csv.writer(out).writerows([("id", "a"), *enumerate(texts)])
+        if declared:
+            run("sql", url, f"CREATE TABLE t{number} (id INTEGER, a {declared})")
+
+        done = run("load", url, file)
+        told = re.search(r"column a has .*?\((.*?) in line (\d+)\)", done.stderr)
+        if told:
+            (row,) = (row for row in CsvFile(file).numbered_rows() if row.line == int(told[2]))
+            assert told[1] == repr(row.values[1])
+        if done.exit_code:
+            assert told, done.stderr
             continue
-        assert len(set(stored)) == len(set(texts)), name
+
+        stored = [value for (value,) in read(url, f"SELECT a FROM t{number}")]
         for text, value in zip(texts, stored, strict=True):
-            is_number = not isinstance(value, str)
-            if is_number and value is not None:
-                assert Decimal(text) in (Decimal(repr(value)), Decimal(value)), name
-                assert not re.match("0[0-9]", text), name
-            else:
+            if isinstance(value, str):
                 assert value == text
-        if declared is None and all(re.fullmatch(r"\$?-?\d+\.\d+", text) for text in texts):
-            assert str not in map(type, stored), name
+                assert declared in (None, "STRING", "TEXT")
+            elif value is not None and not (told and declared == "REAL"):
+                assert Decimal(text.lstrip("$")) in (Decimal(repr(value)), Decimal(value))
+
+
+def table_of(values, separator=","):
+    """A file with the columns id and a; `|` separates the `values` of a."""
+    rows = [("id", "a"), *(("1", f'"{value}"') for value in values.split("|"))]
+    return "".join(f"{separator.join(row)}\n" for row in rows)
+
+
+def columns_of(declared):
+    return None if declared is None else f"id INTEGER, a {declared}"
+
+
+def stored(url):
+    return [value for (value,) in read(url, "SELECT +a FROM t")]
+
+
+UUID = "123E4567-e89b-12d3-a456-426614174000"
+NOON = "2026-03-14 12:30:00.000000"
 
 
 @pytest.mark.parametrize(
-    ("values", "declared", "told"),
+    ("values", "declared", "meant"),
     [
-        ("3.1 3.9 3.10", None, "3.10"),
-        ("250.0 250.00", None, "250.00"),
-        ("250 251 250.0", None, "250.0"),
-        ("1.1 1.2 1.10", "STRING", "1.10"),
-        ("17 07867", "STRING", "07867"),
-        ("1 89445001021983048261", "INTEGER", "89445001021983048261"),
-        ("1 9007199254740993", "REAL", "9007199254740993"),
-        ("1.5 $3.50", "REAL", "$3.50"),
-        ("1.5 NA", None, "NA"),
-        ("1.5 2.5 unknown", None, "unknown"),
-        ("1.5 1234567890123456789", None, "1234567890123456789"),
-        ("12% 15%", None, "12%"),
-        ("1'234.50 9.99", None, "1'234.50"),
-        ("\uff11\uff12 \uff13", None, "\uff11\uff12"),
-        ("7 8", "", "7"),
-        ("1234.50 87.25 9.00 0.10", None, None),
-        ("12.50 3 4.25", None, None),
-        ("2.0 1.5 1.25 -3.5e-05", None, None),
-        ("01234 99999 10115", None, None),
-        ("+4930123456 +4940123456", None, None),
-        ("Ann Bo 7", None, None),
-        ("2024-03-05 2024-03-06", "DATE", None),
-        ("3.1 3.10 007", "TEXT", None),
+        ("1.234,50|15,75", "NUMERIC", [1234.5, 15.75]),
+        ("1.234,50|15,75-|2.000|7", None, [1234.5, -15.75, 2000, 7]),
+        ("1,234.50|(15.75)|2,000", None, [1234.5, -15.75, 2000]),
+        ("1,234,567|12,34,567|5", None, [1234567, 1234567, 5]),
+        ("3.677.472|126.949", None, [3677472, 126949]),
+        ("1'234.50|\N{MINUS SIGN}9.99|+1.5", None, [1234.5, -9.99, 1.5]),
+        ("1 234,5|2\u202f000|1,5E+03", None, [1234.5, 2000, 1500]),
+        ("1 234|999", None, [1234, 999]),
+        ("$1,234.50|-$3|($2.50)|$-1", None, [1234.5, -3, -2.5, -1]),
+        ("3,50 \N{EURO SIGN}|12", "REAL", [3.5, 12]),
+        ("1,234|5", "INTEGER", [1234, 5]),
+        ("(15)|01|+2", "INTEGER", [-15, 1, 2]),
+        ("\uff11\uff12|3", None, [12, 3]),
+        ("+5|-3", None, [5, -3]),
+        ("10|NA|n/a|-|\\N|NULL| ", None, [10, *[None] * 6]),
+        ("1.5|NaN", "REAL", [1.5, None]),
+        ("7|8.5|NA", "", [7, 8.5, None]),
+        ("12.50|3|4.2", None, [12.5, 3, 4.2]),
+        ("3.10|3.9|3.05", None, [3.1, 3.9, 3.05]),
+        ("3.9|3.10", "REAL", [3.9, 3.1]),
+        ("1.234|2.500", None, [1.234, 2.5]),
+        ("3.14159265358979323846", "REAL", [3.141592653589793]),
+        ("y|Off|NA", "BOOLEAN", [1, 0, None]),
+        (UUID, "CHAR(32)", [UUID.lower().replace("-", "")]),
+        ("\\x00ff|x'01'", "BLOB", [b"\0\xff", b"\1"]),
+        ("01.02.2026|2026/3/14|NA", "DATE", ["2026-02-01", "2026-03-14", None]),
+        ("01/02/2026|14/03/2026", "DATE", ["2026-02-01", "2026-03-14"]),
+        ("01/02/2026|3/14/2026", "DATE", ["2026-01-02", "2026-03-14"]),
+        ("14 Mar 2026|March 14, 2026|2026-03-14 00:00:00", "DATE", ["2026-03-14"] * 3),
+        ("14.03.2026 12:30|3/14/2026 12:30 PM", "DATETIME", [NOON, NOON]),
+        ("1700000000", "TIMESTAMP", [1700000000]),
     ],
 )
-def test_warning_names_column_value_and_line(load, values, declared, told):
-    text = "id,a\n" + "".join(f"1,{value}\n" for value in values.split())
-    notes = load(text, columns=None if declared is None else f"id INTEGER, a {declared}")
-    if told is None:
-        assert notes == ""
+def test_clear_spelling_is_stored_with_its_meaning(load, url, values, declared, meant):
+    load(table_of(values), columns=columns_of(declared))
+    assert stored(url) == meant
+
+
+@pytest.mark.parametrize(
+    ("values", "declared"),
+    [
+        ("01234|99999", None),
+        ("+4930123456|+4940123456", None),
+        ("+49|+1", None),
+        ("552 100 554|552 100 555", None),
+        ("192.168.100.101|192.168.100.102", None),
+        ("Ann|Bo|7|NA", None),
+        ("12|14|14a", None),
+        ("1.2|1.3|1.2.1", None),
+        ("1|2|3|X|Y", None),
+        ("1,2,3|4,5|6", None),
+        ("DR-1|CR7", None),
+        ("1.5|1234567890123456789", None),
+        ("14.03.2026|01/02/2026", None),
+        ("3.1|3.10|007|1,5|NA", "TEXT"),
+        ("$3.50|NA", "STRING"),
+        ("2026-03-14|2026-03-14T09:30Z|2026-03-14 09:30:00.5", "DATETIME"),
+    ],
+)
+def test_text_is_stored_as_it_is_written(load, url, values, declared):
+    load(table_of(values), columns=columns_of(declared))
+    assert stored(url) == values.split("|")
+
+
+@pytest.mark.parametrize(
+    ("values", "declared", "option", "meant"),
+    [
+        ("5|1,234", None, "--decimal-point", [5, 1234]),
+        ("5|1,234", "REAL", "--decimal-comma", [5, 1.234]),
+        ("5|1.234", "INTEGER", "--decimal-comma", [5, 1234]),
+        ("3.9|3.10", None, "--type a=TEXT", ["3.9", "3.10"]),
+        ("3.9|3.10", None, "--type a=REAL", [3.9, 3.1]),
+        ("20|(15)", None, "--type a=NUMERIC", [20, -15]),
+        ("1.5|unknown", None, "--null=unknown", [1.5, None]),
+        ("1.5|#DIV/0!", None, "--type a=TEXT", ["1.5", "#DIV/0!"]),
+        ("1|unknown", "INTEGER", "--null=unknown", [1, None]),
+        ("1|unknown", "INTEGER", "--type a=TEXT", [1, "unknown"]),
+        ("1|12%", None, "--type a=TEXT", ["1", "12%"]),
+        ("1|12 CR", "REAL", "--type a=TEXT", [1, "12 CR"]),
+        ("$1|2 EUR", None, "--type a=TEXT", ["$1", "2 EUR"]),
+        ("1,5|007", None, "--type a=NUMERIC", [1.5, 7]),
+        ("17|07867", "STRING", "--type a=NUMERIC", [17, 7867]),
+        ("1|89445001021983048261", "INTEGER", "--type a=REAL", [1, 8.944500102198305e19]),
+        ("0|falsch", "BOOLEAN", "--type a=TEXT", [0, "falsch"]),
+        ("|01/02/2026", "DATE", "--date-order dmy", [None, "2026-02-01"]),
+        ("|01/02/2026", "DATE", "--date-order mdy", [None, "2026-01-02"]),
+        ("14/03/2026|03/14/2026", "DATE", "--type a=TEXT", ["14/03/2026", "03/14/2026"]),
+        ("|14.03.26", "DATE", "--type a=TEXT", [None, "14.03.26"]),
+        ("|2026-02-29", "DATE", "--type a=TEXT", [None, "2026-02-29"]),
+        ("|2026-03-14 09:30", "DATE", "--type a=TEXT", [None, "2026-03-14 09:30"]),
+        ("|46095", "DATE", "--type a=NUMERIC", [None, 46095]),
+    ],
+)
+def test_ambiguous_value_is_refused_with_its_line_and_the_option_that_decides(
+    load, url, values, declared, option, meant
+):
+    text, columns = table_of(values), columns_of(declared)
+    told = load(text, columns=columns, status=exit_status.FAILED)
+    assert f"({values.split('|')[1]!r} in line 3)" in told
+    assert option in told
+    assert read(url, "SELECT * FROM t" if columns else "SELECT * FROM sqlite_master") == []
+
+    load(text, *option.split(), columns=columns)
+    assert stored(url) == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("b;a\n1,5;1.234\n", 1234),
+        ("b;a\n1.5;1.234\n", 1.234),
+        ('b,a\n1.5,"1,234"\n', 1234),
+        ("b;a\n1;1.234\n", None),
+        ("b;c;a\n1,5;1.5;1.234\n", None),
+        ('b,a\n"1,5",1.234\n', None),
+        ('b,a\n1.5,"1,2"\n', None),
+    ],
+)
+def test_other_columns_decide_the_decimal_sign_if_they_agree(load, url, text, meant):
+    if meant is None:
+        assert "--decimal-comma" in load(text, status=exit_status.FAILED)
     else:
-        (note,) = notes.splitlines()
-        assert "column a has" in note
-        assert f"({told!r} in line {values.split().index(told) + 2})" in note
+        load(text)
+        assert stored(url) == [meant]
+
+
+def test_value_late_in_the_file_decides_for_its_whole_column(load, url):
+    load(table_of("|".join(["1.200"] * 12_000 + ["0,5"]), ";"))
+    assert read(url, "SELECT sum(a) FROM t") == [(14_400_000.5,)]
+
+
+def test_column_without_a_type_that_holds_texts_gets_more_texts(run, url, tmp_path):
+    run("sql", url, "CREATE TABLE t (id, a); INSERT INTO t VALUES (1, '7')")
+    (tmp_path / "t.csv").write_text(table_of("8"))
+    run("load", url, tmp_path / "t.csv")
+    assert read(url, "SELECT * FROM t") == [(1, "7"), (1, "8")]
 
 
 @pytest.mark.parametrize("is_new", [False, True])
@@ -139,7 +256,7 @@ def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
 
 
 @pytest.mark.parametrize(
-    ("check", "stored"),
+    ("check", "value"),
     [
         ("CHECK (b IN ('t', 'f'))", "f"),
         (", CHECK (upper(B) IN ('T', 'F'))", "f"),
@@ -153,51 +270,20 @@ def test_words_become_1_and_0_only_in_a_boolean_column(load, url, is_new):
         (", CHECK (b OR a = 'no')", 0),
     ],
 )
-def test_boolean_column_keeps_words_if_its_check_names_them(load, url, check, stored):
+def test_boolean_column_keeps_words_if_its_check_names_them(load, url, check, value):
     told = load("a,b\nno,f\n", columns=f"a TEXT, b BOOLEAN {check}")
-    assert ("its CHECK names them" in told) == (stored == "f")
-    assert read(url, "SELECT +b FROM t") == [(stored,)]
+    assert ("its CHECK names them" in told) == (value == "f")
+    assert read(url, "SELECT +b FROM t") == [(value,)]
 
 
-def test_note_repairs_words_that_a_boolean_column_already_holds(run, url, tmp_path):
+def test_error_repairs_words_that_a_boolean_column_already_holds(run, url, tmp_path):
     run("sql", url, "CREATE TABLE t (b BOOLEAN); INSERT INTO t VALUES ('T'), ('no '), ('maybe')")
     path = tmp_path / "t.csv"
     path.write_text("b\nt\n")
-    _, repair = run("load", url, path).stderr.split("convert them with: ")
+    _, repair = run("load", url, path).stderr.split("convert the table with: ")
     run("sql", url, repair)
-    assert read(url, "SELECT +b FROM t") == [(1,), (0,), ("maybe",), (1,)]
     assert run("load", url, path).stderr == ""
-
-
-@pytest.mark.parametrize(
-    ("declared", "right", "wrong", "told"),
-    [
-        ("BOOLEAN", "false", "falsch", "not Booleans"),
-        ("BOOL", "f", "NULL", "--null=NULL"),
-        ("CHAR(32)", "a-b", "123e4567-e89b-12d3-a456-426614174000", "UUIDs with hyphens"),
-        ("BLOB", "x'00ff'", "\\x00ff", "PostgreSQL's notation"),
-        ("DATE", "2026-03-14", "14.03.2026", "not ISO 8601"),
-        ("DATE", "2024-02-29", "2026-02-29", "not ISO 8601"),
-        ("DATE", "", "46095", "not ISO 8601"),
-        ("DATE", "2026-03-14", "2026-03-14 00:00:00", "as 2026-03-14 in the file"),
-        ("DATETIME", "", "14.03.2026 09:30", "as 2026-03-14 09:30:00.000000 in the file"),
-        ("DATETIME", "", "2026-03-14T09:30Z", "in UTC as 2026-03-14 09:30:00.000000 in the file"),
-        ("DATETIME", "", "2026-03-14T09:30Z", "; if the offsets differ"),
-        ("TIMESTAMP", "", "1700000000", "; unless your program expects numbers"),
-        ("DATE", "2026-03-14", "NA", "--null=NA"),
-        ("DATETIME", "2026-03-14 09:30:00.5", "2026-03-14 09:30:00+00", "an offset"),
-        ("DATETIME", "2026-03-14", "2026-03-14 9:30", "not ISO 8601"),
-        ("TIMESTAMP", "2026-03-14T09:30", "2026-03-14T09:30Z", "an offset"),
-    ],
-)
-def test_value_unlike_its_declared_type_is_kept_with_a_note(
-    load, url, declared, right, wrong, told
-):
-    text = "id,a\n" + f"1,{right}\n" * 2000 + f"2,{wrong}\n"
-    (note,) = load(text, columns=f"id INTEGER, a {declared}").splitlines()
-    assert told in note
-    assert f"({wrong!r} in line 2002)" in note
-    assert read(url, "SELECT CAST(a AS TEXT) FROM t WHERE id = 2") == [(wrong,)]
+    assert read(url, "SELECT +b FROM t") == [(1,), (0,), ("maybe",), (1,)]
 
 
 @pytest.mark.parametrize(
@@ -240,20 +326,9 @@ def test_late_value_in_an_unnamed_last_column_is_refused(load, url):
     assert read(url, "SELECT * FROM t") == []
 
 
-def test_leading_zeros_late_in_a_text_column_get_a_warning(load):
+def test_leading_zeros_late_in_a_text_column_are_refused(load):
     text = "a\n" + "".join(f"x{number}\n" for number in range(5000)) + "007\n"
-    assert "('007' in line 5002)" in load(text, columns="a STRING")
-
-
-@pytest.mark.parametrize("debit", ["(15.75)", "15.75-", "\N{MINUS SIGN}15.75", "+15.75"], ids=ascii)
-def test_suggested_numeric_type_parses_signed_amounts(load, url, debit):
-    text = f"id,net amount\n1,1234.50\n2,{debit}\n"
-    assert "--type 'net amount=NUMERIC'" in load(text)
-    assert load(text, "--type", "net amount=NUMERIC") == ""
-    amount = 15.75 if debit[0] == "+" else -15.75
-    assert read(url, 'SELECT "net amount" FROM t') == [(1234.5,), (amount,)]
-    assert load(f"id;a\n1;{debit.replace('.', ',')}\n", "--decimal-comma") == ""
-    assert read(url, "SELECT a FROM t") == [(amount,)]
+    assert "('007' in line 5002)" in load(text, columns="a STRING", status=exit_status.FAILED)
 
 
 def test_number_of_column_warnings_is_limited(load):
@@ -264,9 +339,9 @@ def test_number_of_column_warnings_is_limited(load):
 
 
 def test_constraint_error_is_shown_with_the_conversion_warnings(load):
-    told = load("a\n1.1\n1.10\n", columns="a STRING UNIQUE", status=exit_status.FAILED)
+    told = load("a\n7\n007\n", columns="a INT UNIQUE", status=exit_status.FAILED)
     assert "line 3: UNIQUE" in told
-    assert "zeros at the end" in told
+    assert "stores them as numbers" in told
 
 
 def test_headers_match_columns_despite_case_blanks_and_underscores(load, url):
@@ -276,18 +351,67 @@ def test_headers_match_columns_despite_case_blanks_and_underscores(load, url):
 
 
 @pytest.mark.parametrize(
-    ("text", "columns", "told"),
+    ("text", "columns", "option", "count"),
     [
-        ("Given name,Town\nAnn,Rome\n", "first TEXT, city TEXT", "line 1 names no column"),
-        ("Client No.,Day\n1,2024-03-05\n", "id INTEGER, at TEXT", "line 1 names no column"),
-        ("# made on Monday, by Ann\nname,town\nBo,Rome\n", None, "--skip 1"),
-        ("Sales, first quarter\nname,pieces\nBo,1\nCy,2\n", None, "'pieces' in line 2"),
-        ("Ann,ann@mail.example\nBo,bo@mail.example\n", None, "became the names"),
-        ("name,town\nBo,Rome\nname,town\nCy,Lund\n", None, "line 3 repeats the names"),
+        ("Given name,Town\nAnn,Rome\n", "first TEXT, city TEXT", "--header", 1),
+        ("Bo,Lund\nAnn,Rome\n", "first TEXT, city TEXT", "--no-header", 2),
+        ("Client No.,Day\n1,2024-03-05\n", "id INTEGER, at TEXT", "--header", 1),
+        ("# made on Monday, by Ann\nname,town\nBo,Rome\n", None, "--skip 1", 1),
+        ("Sales, first quarter\nname,pieces\nBo,1\nCy,2\n", None, "--skip 1", 2),
+        ("Ann,ann@mail.example\nBo,bo@mail.example\n", None, "--no-header", 2),
+        ("name,1,2\nBo,5,3\n", None, "--header", 1),
+        ("name,town\nBo,Rome\nname,town\nCy,Lund\n", None, "--header", 3),
     ],
 )
-def test_first_line_that_may_be_header_or_data_gets_a_warning(load, text, columns, told):
-    assert told in load(text, columns=columns)
+def test_line_that_may_be_header_or_data_is_refused(load, url, text, columns, option, count):
+    assert option.split()[0] in load(text, columns=columns, status=exit_status.FAILED)
+    load(text, *option.split(), columns=columns)
+    assert read(url, "SELECT count(*) FROM t") == [(count,)]
+
+
+@pytest.mark.parametrize("columns", [None, "name TEXT, price INTEGER"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Prices of May\n\nname;price\nAnn;3\nBo;4\n",
+        "Prices, of May;\n;\nname;price\nAnn;3\nBo;4\n",
+        "# exported\n# on Monday\nname,price\nAnn,3\nBo,4\n",
+        "Account;DE89\n\nname;price;\nAnn;3;\nBo;4;\n",
+        ",\nname,price\nAnn,3\n,\nBo,4\n , \n",
+        "name,price\nAnn,3\nname,price\nBo,4\n",
+        "name,price\nAnn,3\nBo,4\nTotal,7\n",
+    ],
+)
+def test_titles_totals_empty_rows_and_repeated_headers_are_left_out(load, url, text, columns):
+    load(text, columns=columns)
+    assert read(url, "SELECT name, price FROM t") == [("Ann", 3), ("Bo", 4)]
+
+
+@pytest.mark.parametrize("header", ["country,2019", "country,2026-03-14", "# of rooms,size"])
+def test_header_may_have_values_that_are_unlike_their_columns(load, url, header):
+    assert load(f"{header}\nDE,5\n") == ""
+    assert read(url, "SELECT * FROM t") == [("DE", 5)]
+
+
+def test_row_that_is_called_total_stays_unless_it_has_the_sum(load, url):
+    load("company,a\nShell,3\nBP,4\nTotal,5\n")
+    assert stored(url) == [3, 4, 5]
+
+
+def test_title_above_a_table_of_words_needs_an_empty_row(load, url):
+    load("Towns,\n,\nname,a\nAnn,Rome\n")
+    assert stored(url) == ["Rome"]
+    assert "--skip" in load("Towns,\nname,a\nAnn,Rome\n", status=exit_status.FAILED)
+
+
+def test_contradicting_options_are_refused(load):
+    assert "not both" in load("a\n1\n", "--header", "--no-header", status=exit_status.USAGE)
+
+
+def test_quoted_address_with_a_comma_is_not_taken_for_two_rows(load, url):
+    assert load('id,a\n1,"Via Po 1\nRome, Italy"\n') == ""
+    assert stored(url) == ["Via Po 1\nRome, Italy"]
+    assert "--no-quotes" in load('id,a\n1,"Heroes\n2,Monday 12"\n', status=exit_status.FAILED)
 
 
 def test_renamed_duplicate_headers_do_not_collide_with_other_headers():
@@ -298,17 +422,18 @@ def test_renamed_duplicate_headers_do_not_collide_with_other_headers():
     ("titles", "told"),
     [
         (["Low", '"Heroes', "Lodger", 'Monday 12"'], "lines 3 to 5 look like rows"),
-        (["Low", '"Heroes"', 'Monday 12"'], "column 2 of line 3 has lost"),
+        (["Low", '"Heroes"', 'Monday 12"'], "column 2 of line 3 would lose"),
         (['"two\nlines"', '"12"" single"'], None),
     ],
 )
-def test_ambiguous_quotation_marks_get_a_warning(load, url, titles, told):
+def test_ambiguous_quotation_marks_are_refused(load, url, titles, told):
     text = "id\ttitle\n" + "".join(f"1\t{title}\n" for title in titles)
-    notes = load(text, name="t.tsv")
+    notes = load(text, name="t.tsv", status=exit_status.FAILED if told else exit_status.DONE)
     if told is None:
         assert notes == ""
         return
     assert told in notes
+    assert load(text, "--quotes", name="t.tsv") == ""
     assert load(text, "--no-quotes", name="t.tsv") == ""
     assert read(url, "SELECT title FROM t") == list(zip(titles))
 

@@ -317,5 +317,5 @@ def test_import_command_accepts_the_options_of_load(pipe, tmp_path):
     options = "--csv --skip 1 --separator ; --decimal-comma"
     done = pipe(f".import {options} '{file}' people\nSELECT size + 1 FROM people;")
     assert "2.5" in done.stdout, done.stderr
-    assert "numbers with a comma" in pipe(f".import --skip 1 '{file}' others").stderr
+    assert "the table begins in line 2" in pipe(f".import '{file}' others").stderr
     assert "Usage: .import [OPTIONS] FILE TABLE" in pipe(f".import '{file}'").stderr

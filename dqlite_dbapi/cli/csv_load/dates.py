@@ -1,0 +1,64 @@
+"""Reads the dates of a CSV file for a column of dates, and rewrites them as in ISO 8601."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import datetime
+
+#: The forms of ISO 8601 that SQLite and Python both read, and offsets as any program writes them.
+ISO = re.compile(
+    r"(?P<date>[0-9]{4}-[0-9]{2}-[0-9]{2})"
+    r"(?P<time>[ T](?:[01][0-9]|2[0-3]):[0-5][0-9](?::[0-5][0-9](?:\.[0-9]+)?)?"
+    r"(?P<offset> ?(?:Z|UTC|[-+][0-9:]+))?)?"
+).fullmatch
+ORDERS = ("dmy", "mdy")
+_MONTHS = ("january", "february", "march", "april", "may", "june", "july", "august", "september",
+           "october", "november", "december")  # fmt: skip
+_PART = r"([0-9]{1,4}|[a-z]{3,9})(?:st|nd|rd|th)?"
+_WRITTEN = re.compile(
+    rf"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?{_PART}([-/., ]+){_PART}[-/., ]+{_PART}"
+    r"(?:(?:,? +|t)([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]{1,6}))?)?\s?([ap]m)?)?"
+).fullmatch
+_YEAR_DIGITS = 4
+_NOON = 12
+
+
+def readings(value: str) -> dict[str, datetime]:
+    """Return what a value means for each of `ORDERS` in which it is a date.
+
+    The year must have four digits. With points between three numbers, the day comes first.
+    """
+    match = _WRITTEN(value.strip().lower())
+    if match is None:
+        return {}
+    first, separator, second, third, *clock, fraction, half = match.groups("")
+    hour, minute, seconds = (int(part or 0) for part in clock)
+    if half and hour > _NOON:
+        return {}
+    if half:
+        hour = hour % _NOON + _NOON * (half == "pm")
+
+    if len(first) == _YEAR_DIGITS and first.isdigit():
+        parts = [(first, second, third)] * 2
+    elif len(third) != _YEAR_DIGITS:
+        return {}
+    elif first.isalpha():
+        parts = [(third, first, second)] * 2
+    elif second.isalpha() or "." in separator:
+        parts = [(third, second, first)] * 2
+    else:
+        parts = [(third, second, first), (third, first, second)]
+
+    found = {}
+    time = (hour, minute, seconds, int(fraction.ljust(6, "0")))
+    for order, (year, month, day) in zip(ORDERS, parts, strict=True):
+        with suppress(ValueError):
+            found[order] = datetime(int(year), _month(month), int(day), *time)
+    return found
+
+
+def _month(text: str) -> int:
+    """Return the number of a month, given as a number or by the start of its English name."""
+    named = (number for number, name in enumerate(_MONTHS, 1) if name.startswith(text))
+    return next(named, 0) or int(text)
