@@ -35,6 +35,7 @@ def test_commands_start_the_member_of_a_dir_url_themselves(run, data_dir, tmp_pa
 def test_ready_and_status_wait_for_the_member_that_they_started(
     run, data_dir, monkeypatch, command
 ):
+    run("sql", url_in(data_dir), "SELECT 1")  # makes the directory; its member stops again
     health, checks = Client.health, []
 
     def behind_at_first(client, *arguments, **options):
