@@ -1,19 +1,21 @@
-"""Dumps and restores take the best copy, and warn about one that lags or differs."""
+"""Dumps and restores take the best copy, and refuse one that lags or differs."""
 
 from __future__ import annotations
 
 import pytest
 
-from dqlite_dbapi import Client, OperationalError, Role
+from dqlite_dbapi import Client, DataError, NoLeader, OperationalError, Role
 from dqlite_dbapi.backup.source_member import best_first, can_replace_leader
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol import profile
 from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.replica.base_copy import BaseCopy
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import read_identity
+from dqlite_node.errors import ArchiveError
 from dqlite_node.settings import Settings
 from tests.support.forgery import (
     OPTIONS,
@@ -81,7 +83,7 @@ def test_tiebreaker_is_the_last_of_the_sound_sources(leader):
     assert "".join(best_first(profiles, leader)) == "ctu"
 
 
-def test_backup_prefers_the_leader_and_warns_when_copies_differ(caplog, tmp_path):
+def test_backup_from_a_copy_that_differs_is_refused_unless_it_is_asked_for(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=200, **OPTIONS) as cluster:
         fill(cluster.addresses, cluster.members)
         at = cluster.leader_index()
@@ -90,20 +92,28 @@ def test_backup_prefers_the_leader_and_warns_when_copies_differ(caplog, tmp_path
         forge(forged.data_dir, RIGHT, WRONG)
         # The forged member misses this, so it cannot win an election.
         execute(cluster.addresses, "CREATE TABLE later (a)")
+        dump(cluster.addresses, backup := tmp_path / "backup.db", "app")
         away.kill()
         forged.start()
         options = parse(cluster.addresses, "app")
-        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
-
         wait_until(lambda: all("differ" in each.trouble for each in (leader, forged)), 60)
+        for address in (None, forged.address):
+            with pytest.raises(DataError, match=f"at {address or leader.address} differs.*verify"):
+                dumped_payment(options, address=address)
+        with pytest.raises(ArchiveError, match=r"differs.*--no-verify"):
+            restored_payment(options, tmp_path)
+        with pytest.raises(FileExistsError, match="does not replace"):
+            dump(options, backup, verify=False)
+
         caplog.clear()
-        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        assert dumped_payment(options, verify=False) == RIGHT
+        assert restored_payment(options, tmp_path, verify=False) == RIGHT
         assert caplog.text.count(f"the copy at {leader.address} differs") == 2
-        assert dumped_payment(options, address=forged.address) == WRONG
-        assert f"the copy at {forged.address} differs" in caplog.text
+        assert dumped_payment(options, address=forged.address, verify=False) == WRONG
         forged.kill()
-        assert restored_payment(str(forged.data_dir), tmp_path) == WRONG
-        assert f"the copy at {forged.data_dir} differs" in caplog.text
+        with pytest.raises(ArchiveError, match=f"the copy at {forged.data_dir} differs"):
+            restored_payment(str(forged.data_dir), tmp_path)
+        assert restored_payment(str(forged.data_dir), tmp_path, verify=False) == WRONG
 
 
 def test_leader_with_a_suspect_copy_is_not_the_backup_source(tmp_path):
@@ -164,7 +174,7 @@ def test_backup_waits_until_restarted_members_have_compared_their_copies(
         assert found == RIGHT
 
 
-def test_backup_from_a_spare_or_without_a_leader_warns_of_missing_writes(caplog, tmp_path):
+def test_backup_from_a_spare_or_without_a_leader_needs_the_members_address(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=100) as cluster, Client(cluster.addresses) as client:
         wait_for_tokens(cluster.addresses)
         at = cluster.leader_index()
@@ -183,8 +193,10 @@ def test_backup_from_a_spare_or_without_a_leader_warns_of_missing_writes(caplog,
         assert "belongs to a spare" in caplog.text
         assert "before the requested time" in caplog.text
         leader.kill()
-        assert dumped_payment(options, timeout=2) == b"paid"
-        assert f"no leader: the copy from {voter.address} may lack" in caplog.text
+        with pytest.raises(NoLeader, match=f"address='{voter.address}'"):
+            dumped_payment(options, timeout=4)
+        assert dumped_payment(options, address=voter.address) == b"paid"
+        assert f"the copy from {voter.address} may lack" in caplog.text
         assert "is complete until" in caplog.text
 
 

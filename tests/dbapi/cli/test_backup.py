@@ -47,6 +47,26 @@ def test_dump_and_restore_round_trip_with_a_checksum(run, books, other, tmp_path
     assert count(other) == 3
 
 
+def test_dump_replaces_only_an_unchanged_dump(run, books, tmp_path):
+    path, checksum = tmp_path / "night.db", tmp_path / "night.db.sha256"
+    for _ in range(2):
+        assert run("dump", books, path).exit_code == exit_status.DONE
+        checksum.unlink()
+
+    assert run("dump", books, path).exit_code == exit_status.DONE
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript("DELETE FROM book")
+    changed = path.read_bytes()
+    done = run("dump", books, path)
+    assert (done.exit_code, path.read_bytes()) == (exit_status.FAILED, changed)
+    assert f"{path}: this file is not a dump" in done.stderr
+
+    # An earlier release's dump has no mark, but its checksum.
+    checksum.write_text(f"{backup.digest(path)}  night.db\n")
+    assert run("dump", books, path).exit_code == exit_status.DONE
+    assert sorted(tmp_path.glob("night*")) == [path, checksum]
+
+
 def test_dump_error_names_the_missing_folder(run, books, tmp_path):
     done = run("dump", books, tmp_path / "none" / "books.db")
     assert done.stderr == f"dqlite-py: {tmp_path / 'none'}: there is no such folder\n"

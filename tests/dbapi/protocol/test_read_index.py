@@ -8,12 +8,13 @@ from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client, NoLeader, connect
 from dqlite_dbapi.backup.source_member import Sources
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
+from dqlite_node.errors import ArchiveError
 from dqlite_node.restore.restore import restore_file
 from tests.support.leaders import change_leader, wait_for_tokens, wait_until_level
 from tests.support.plain import beside_plain
@@ -97,7 +98,7 @@ def test_restore_warns_while_a_plain_member_leads(tmp_path, caplog):
     assert f"the leader {plain.address} is a plain libdqlite member" in caplog.text
 
 
-def test_copies_warn_if_the_new_leader_cannot_commit(three, interposer, tmp_path, caplog):
+def test_copies_need_consent_if_the_new_leader_cannot_commit(three, interposer, tmp_path, caplog):
     at = three.leader_index()
     old, new, away = (three.members[(at + each) % 3] for each in range(3))
     away.kill()
@@ -107,7 +108,10 @@ def test_copies_warn_if_the_new_leader_cannot_commit(three, interposer, tmp_path
     # The old leader votes, but stores no entry.
     with interposer("hanging log", old.pid), Client([old.address, new.address]) as client:
         client.transfer(new.id)
-        for way in ("dump", "dump of the leader", "restore"):
-            caplog.clear()
-            assert "earlier" in copied_values(way, three, tmp_path / way, 5)
-            assert f"no majority has confirmed the leader {new.address}" in caplog.text
+        doubt = f"no majority has confirmed the leader {new.address}"
+        with pytest.raises(NoLeader, match="could lack confirmed writes"):
+            copied_values("dump", three, tmp_path / "dump", 5)
+        with pytest.raises(ArchiveError, match=f"{doubt}.*--no-verify"):
+            copied_values("restore", three, tmp_path / "restored", 5)
+        assert "earlier" in copied_values("dump of the leader", three, tmp_path / "rescued", 5)
+        assert doubt in caplog.text

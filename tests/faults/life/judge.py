@@ -141,9 +141,10 @@ class Judge:
         path, found = self._site.folder / "dump.db", list[Content]()
 
         def is_right() -> bool:
+            path.unlink(missing_ok=True)  # a member that is behind replaces no file
             try:
                 with self._site.rig.client() as client:
-                    dump(client, path, name, address=host.address)
+                    dump(client, path, name, address=host.address, verify=False)
                 found.append(read_file(path) or "an empty backup")
             except Error as error:
                 found.append(None if error.code == _NO_DATABASE else repr(error))

@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi import Role, connect
+from dqlite_dbapi import Error, Role, connect
 from dqlite_dbapi.embedded_member import detach_unused
 from dqlite_dbapi.options import parse
 from dqlite_node import App
@@ -22,7 +22,7 @@ from dqlite_node.data.lineage import read_origin
 from dqlite_node.restore.restore import restore_member
 from tests.node.data.checkpoint.test_page_check import flip
 from tests.support.directories import sql_in, url_in
-from tests.support.forgery import PAYMENT, RIGHT, dumped_payment
+from tests.support.forgery import PAYMENT, dumped_payment
 from tests.support.hosts import read, write
 from tests.support.waiting import wait_until
 
@@ -175,7 +175,7 @@ def test_damaged_member_reports_a_refused_login_and_is_repaired_later(hosts, acc
 
 
 @pytest.mark.release
-def test_dump_without_a_leader_logs_which_member_refused_the_login(hosts, access, caplog):
+def test_dump_without_a_leader_says_which_member_refused_the_login(hosts, access):
     three = hosts(3, adjust_interval=60, **access["secret"])
     three.start()
     with closing(three.apps[0].connect("app", autocommit=True)) as connection:
@@ -187,7 +187,8 @@ def test_dump_without_a_leader_logs_which_member_refused_the_login(hosts, access
     options = parse(three.addresses, "app", **access["secret"])
 
     def names_it():
-        assert dumped_payment(options, timeout=4) == RIGHT
-        return f"refused by {refusing.address}" in caplog.text
+        with pytest.raises(Error) as caught:
+            dumped_payment(options, timeout=4)
+        return f"refused by {refusing.address}" in str(caught.value)
 
     wait_until(names_it, 60)
