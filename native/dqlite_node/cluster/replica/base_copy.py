@@ -140,7 +140,7 @@ class BaseCopy:
             files = _needed(client.files(address), record)  # second: the record names all files
             self._done = 0
             self._size = sum(files.values())
-            self._ensure_space(frees_old_data=is_verified)
+            self._ensure_space()
             must_agree = record.index and not is_verified and may_lead(leader)
             if must_agree and self._differs_from_leader(address, members):
                 raise _differs(address)
@@ -273,23 +273,20 @@ class BaseCopy:
             size = max(self._size, self._done) / MIB
             self._report(f"copying the data of {address}: {done:,.0f} of {size:,.0f} MiB")
 
-    def _ensure_space(self, *, frees_old_data: bool) -> None:
+    def _ensure_space(self) -> None:
         """Raise ClusterError if the copy does not fit on the disk beside the member's own data.
 
-        The history is deleted as the disk fills. `frees_old_data`: the data that was moved aside
-        earlier is going to be deleted anyway, so that is done now if it helps.
+        The history is deleted as the disk fills.
         """
         directory = self.folder.parent
         space = disk_space(directory, self._settings.min_free)
         missing = self._size - (space.free - space.limit) - folder_size(directory / HISTORY)
 
-        old = directory / QUARANTINE
-        if frees_old_data and 0 < missing <= sum(map(folder_size, (old, *old.glob("*/")))):
-            shutil.rmtree(old)
-        elif missing > 0:
+        if missing > 0:
+            old = f", or move {QUARANTINE} away" if (directory / QUARANTINE).exists() else ""
             raise ClusterError(
                 f"the copy of another member's data needs {self._size / MIB:,.0f} MiB: {space}",
-                hint="free disk space; the member then continues automatically",
+                hint=f"free disk space{old}; the member then continues automatically",
             )
 
     def discard(self) -> None:

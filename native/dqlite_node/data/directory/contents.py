@@ -236,10 +236,10 @@ def remove_data(directory: Path) -> None:
 
 
 def quarantine(directory: Path) -> Path:
-    """Move the member's data to the quarantine folder, which is emptied first; return that."""
+    """Move the member's data to a new quarantine folder, and return that."""
     folder = directory / QUARANTINE
     if not is_quarantining(directory):
-        _clear_quarantine(directory)
+        _new_quarantine(directory)
         set_flag(folder / _UNFINISHED)
     move_files(data_files(directory), directory, folder)
     sync(directory)
@@ -250,12 +250,20 @@ def quarantine(directory: Path) -> Path:
 def link_to_quarantine(directory: Path) -> Path:
     """Hard-link the member's data into the quarantine folder, and return that folder.
 
-    It is emptied first, and becomes a valid data directory. libdqlite must not run again until the
+    The folder is new, and becomes a valid data directory. libdqlite must not run again until the
     member's data is replaced: it would change the linked files.
     """
     folder = directory / QUARANTINE
-    _clear_quarantine(directory)
+    _new_quarantine(directory)
+    try:
+        _link_data(directory, folder)
+    except OSError:  # the data is still in place, and each retry would leave another folder
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
+    return folder
 
+
+def _link_data(directory: Path, folder: Path) -> None:
     segments = set(log_files(directory))
     for path in (*data_files(directory), directory / INFO_FILE, directory / MEMBERS_FILE):
         new = folder / path.relative_to(directory)
@@ -268,11 +276,15 @@ def link_to_quarantine(directory: Path) -> Path:
             shutil.copy2(path, new)
 
     sync_tree(folder)
-    return folder
 
 
-def _clear_quarantine(directory: Path) -> None:
-    shutil.rmtree(directory / QUARANTINE, ignore_errors=True)
+def _new_quarantine(directory: Path) -> None:
+    """Make an empty quarantine folder. An earlier one gets a number: it may have unique rows."""
+    if any(directory.glob(f"{QUARANTINE}/*")):
+        endings = (path.suffix[1:] for path in directory.glob(f"{QUARANTINE}.*"))
+        number = max((int(each) for each in endings if each.isdecimal()), default=0) + 1
+        (directory / QUARANTINE).rename(directory / f"{QUARANTINE}.{number}")
+        sync(directory)
     make_folder(directory / QUARANTINE, 0o700)
     if is_secured(directory):
         mark_secured(directory / QUARANTINE)

@@ -247,7 +247,7 @@ def test_a_damaged_segment_is_named(copy, segment, monkeypatch, file):
         copied(copy, source)
 
 
-def test_the_history_and_an_earlier_copy_count_as_free_space(copy, source, monkeypatch):
+def test_the_history_counts_as_free_space_but_an_older_copy_does_not(copy, source, monkeypatch):
     monkeypatch.setattr(
         "dqlite_node.cluster.replica.base_copy.disk_space", lambda *_: DiskSpace(0, 0)
     )
@@ -259,10 +259,8 @@ def test_the_history_and_an_earlier_copy_count_as_free_space(copy, source, monke
             file.truncate(200 << 20)
 
     occupy("older-copy/base")
-    with pytest.raises(ClusterError, match="needs"):
-        fetch(copy, source)  # which does not replace the earlier copy
-    with Client(source.address) as client:
-        assert copy.fetch(client.cluster(), is_verified=True)
-    assert not (directory / "older-copy").exists()
+    with Client(source.address) as client, pytest.raises(ClusterError, match="move older-copy"):
+        copy.fetch(client.cluster(), is_verified=True)
+    assert (directory / "older-copy" / "base" / "0").exists()
     occupy("history")
     assert fetch(copy, source)

@@ -101,6 +101,17 @@ def test_user_files_added_to_a_data_directory_are_left_alone(
     assert mine.items() <= content_of(flat).items()
 
 
+def test_each_older_copy_is_kept(tmp_path):
+    for number in range(3):
+        (tmp_path / "base").mkdir()
+        (tmp_path / "base" / "0").write_text(str(number))
+        assert quarantine(tmp_path) == tmp_path / "older-copy"
+
+    folders = [tmp_path / name for name in ("older-copy.1", "older-copy.2", "older-copy")]
+    assert [(each / "base" / "0").read_text() for each in folders] == ["0", "1", "2"]
+    assert all(map(is_own, folders))
+
+
 def test_user_file_with_a_reserved_name_is_reported_and_kept(flat):
     for name in RESERVED:
         mine, top = put_files(flat, name), name.partition("/")[0]
