@@ -21,6 +21,12 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `restore` that go back in time, in the order of the help."""
     for add in (
         click.option(
+            "--continue-archive",
+            is_flag=True,
+            help="With --address or --private: the new member replaces the lost cluster, and takes"
+            " its archive over. Leave it out for a test copy.",
+        ),
+        click.option(
             "--private",
             is_flag=True,
             help="With --at: create FILE as the data directory of a private member, for a URL with"
@@ -49,13 +55,14 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
             "--table",
             metavar="NAME",
             multiple=True,
-            callback=_last_table,
+            callback=_only_table,
             help="With --at: print an SQL script that inserts the deleted rows of this table.",
         ),
         click.option(
             "--no-verify",
             is_flag=True,
-            help="With --at: accept a result that differs from the checksums in the archive.",
+            help="With --at: accept a result that differs from the checksums in the archive, or"
+            " from other members' data.",
         ),
         key_option,
         option(
@@ -77,16 +84,12 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _last_table(
+def _only_table(
     _context: click.Context, _parameter: click.Parameter, names: tuple[str, ...]
 ) -> str | None:
-    """Return the last `--table`. Others only get a warning, as existing scripts may pass them."""
+    """Return the value of `--table`, which takes one table."""
     if len(set(names)) > 1:
-        say(
-            f"dqlite-py: only the last --table, {names[-1]!r}, has an effect; run the command once"
-            " for each table",
-            err=True,
-        )
+        raise click.UsageError("--table takes one table; run the command once for each table")
     return names[-1] if names else None
 
 
@@ -114,7 +117,17 @@ def _check_load_options(options: dict[str, Any]) -> None:
             say(f"dqlite-py: --{name} has no effect with --at", err=True)
 
 
-_AT_ONLY = ("database", "key", "address", "private", "table", "sql", "no_verify", "style")
+_AT_ONLY = (
+    "database",
+    "key",
+    "address",
+    "private",
+    "continue_archive",
+    "table",
+    "sql",
+    "no_verify",
+    "style",
+)
 
 
 @click.command(

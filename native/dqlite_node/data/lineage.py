@@ -41,10 +41,12 @@ class Source:
     """A cluster that the data came from: `ids` of its members and founder, and its last timestamp.
 
     A restore to an earlier time deliberately omits the transactions from then up to this `end`.
+    `is_cloned`: the new cluster is only a copy, and may not take that cluster's archive over.
     """
 
     ids: tuple[int, ...]
     end: int
+    is_cloned: bool = False
 
 
 @dataclass(frozen=True)
@@ -95,7 +97,7 @@ class Origin:
             bool(values["is_pending"]),
             tuple(map(str, values["rivals"])),
             tuple(
-                Source(tuple(map(int, each["ids"])), int(each["end"]))
+                Source(tuple(map(int, each["ids"])), int(each["end"]), bool(each.get("is_cloned")))
                 for each in values.get("sources", ())
             ),
         )

@@ -7,6 +7,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
@@ -14,11 +15,16 @@ from typing import NamedTuple, Protocol, TypeVar
 from dqlite_dbapi import Client, ConnectionLost, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup import source_member
 from dqlite_dbapi.backup.snapshot import staging_sink
-from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, best_first, difference_warning
+from dqlite_dbapi.backup.source_member import (
+    ASK_TIMEOUT,
+    best_first,
+    difference_warning,
+    is_differing,
+)
 from dqlite_dbapi.network.connection_cache import ConnectionCache
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -116,17 +122,18 @@ def member_histories(
     """Open the histories of a running cluster's voters and standbys; see `open_histories`."""
     with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
         client.wait_for_serving_leader()
-        checked, lag_warning = client.check_leader()
+        checked, lag = client.check_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: (each.address == checked, each.is_leader))
         kept.keep_only(each.address for each in members)
 
         leader = members[-1].address
+        warning = ""
         try:
             min_entry = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             min_entry = 0
-            lag_warning = (
+            warning = (
                 f"the leader {leader} is a plain libdqlite member, and does not tell where its log"
                 " ends, so the result may lack the newest writes"
             )
@@ -137,8 +144,10 @@ def member_histories(
             address: MemberHistory(
                 RemoteFiles(client, address, min_entry),
                 partial(_ids_at, client, leader),
-                [lag_warning, difference_warning(profiles[address].copy_state, address)],
+                [warning, _unconfirmed(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
+                difference=_difference(profiles[address].copy_state, address),
+                lag=lag,
             )
             for address in best_first(profiles, leader)
         }
@@ -147,6 +156,14 @@ def member_histories(
         if longest_first:
             addresses.sort(key=lambda each: _first_at(histories[each], profiles[each]))
         yield [histories[each] for each in addresses]
+
+
+def _difference(state: CopyState, source: str) -> str:
+    return difference_warning(state, source) if is_differing(state) else ""
+
+
+def _unconfirmed(state: CopyState, source: str) -> str:
+    return "" if is_differing(state) else difference_warning(state, source)
 
 
 def _first_at(history: MemberHistory, profile: Profile) -> float:
@@ -189,14 +206,18 @@ def _is_secured(cluster: Options, access: str) -> bool:
 
 def _directory_history(folder: Path) -> MemberHistory:
     state = read_copy_status(folder).state
-    warnings = [difference_warning(state, str(folder)), rescue_warning(folder)]
+    warnings = [_unconfirmed(state, str(folder)), rescue_warning(folder)]
     with suppress(NodeError):  # a restore can do without that file
         if (own := read_identity(folder)) and own.role == Role.SPARE:
             warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
 
     files = LocalFiles(folder, check_not_mixed(folder))
     return MemberHistory(
-        files, partial(cluster_ids, folder), warnings, is_secured=is_secured(folder)
+        files,
+        partial(cluster_ids, folder),
+        warnings,
+        is_secured=is_secured(folder),
+        difference=_difference(state, str(folder)),
     )
 
 
@@ -267,8 +288,8 @@ def restore_file(
 
     `until` may also be a `Stamp`. An existing file is replaced only when the new one is complete.
     `database` may be None if there is only one. `check`: run SQLite's integrity check. `verify`:
-    False to accept a result that differs from the checksums in an archive. `source` and `key_file`:
-    see `open_histories`.
+    False to accept a result that differs from the checksums in an archive, or from other members'
+    data. `source` and `key_file`: see `open_histories`.
 
     Raises ArchiveError if `source` does not reach so far, if it is damaged, or if a jump of the
     clock has made the time ambiguous. Raises DataError for a damaged database.
@@ -297,15 +318,20 @@ def restore_member(
     *,
     key_file: str | None = None,
     verify: bool = True,
+    continues_archive: bool = False,
 ) -> Restored:
     """Make the data directory of a new cluster's first member, with the databases as they were.
 
     `directory` must not have a member yet. `address`: under which the member will be reached, or
-    "" for a private member. Others as for `restore_file`.
+    "" for a private member. `continues_archive`: the new cluster replaces the one that the data is
+    from, and may take its archive over. Others as for `restore_file`.
     """
 
     def restore(history: History) -> Restored:
-        return _restore_all(history, folder, address or _PRIVATE_ADDRESS, until, verify=verify)
+        # First, so that later commits do not count as omitted on purpose.
+        parent = replace(history.source(), is_cloned=not continues_archive)
+        own = address or _PRIVATE_ADDRESS
+        return _restore_all(history, parent, folder, own, until, verify=verify)
 
     if address:
         check_advertised(address)
@@ -327,9 +353,8 @@ def _build(history: History, until: float, files: RestoreFiles, *, verify: bool)
 
 
 def _restore_all(
-    history: History, directory: Path, address: str, until: float, *, verify: bool
+    history: History, source: Source, directory: Path, address: str, until: float, *, verify: bool
 ) -> Restored:
-    source = history.source()  # first, so that later commits do not count as omitted on purpose
     base = directory / BASE
     base.mkdir(mode=0o700, exist_ok=True)
 

@@ -430,11 +430,16 @@ def test_history_lists_such_a_replace_if_it_was_compiled_before_the_foreign_key(
     assert [line[2] for line in listed(run, url)] == ["120"]
 
 
-def test_restore_warns_that_only_the_last_table_counts(run, orders):
+def test_restore_refuses_a_second_table(run, orders):
     done = run("restore", orders, "--at", "now", "--table", "users", "--table", "orders")
-    assert done.exit_code == exit_status.DONE
-    assert "only the last --table, 'orders', has an effect" in done.stderr
-    assert done.stdout.startswith("CREATE TABLE IF NOT EXISTS orders")
+    assert (done.exit_code, done.stdout) == (exit_status.USAGE, "")
+    assert "once for each table" in done.stderr
+
+
+@pytest.mark.linux
+def test_only_the_owner_can_read_a_restored_file(run, orders, tmp_path):
+    assert run("restore", orders, tmp_path / "then.db", "--at", "now").exit_code == exit_status.DONE
+    assert (tmp_path / "then.db").stat().st_mode & 0o777 == 0o600
 
 
 def test_table_restore_preserves_unusual_values_and_the_sequence(run, url):
@@ -496,6 +501,7 @@ def test_impossible_restore_fails_with_one_line(run, orders, tmp_path, words, te
         (["new", "--at", "now", "--private", "--address", "a:1"], "cannot be combined"),
         (["new", "--at", "now", "--address", ""], "is not an address"),
         (["backup.db", "--at", "now", "--private"], "cannot be used"),
+        (["new", "--at", "now", "--continue-archive"], "needs --address or --private"),
         (["backup.db", "--private"], "--private needs --at TIME"),
         ([".", "--at", "now"], "add --private or --address"),
     ],

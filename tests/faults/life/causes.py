@@ -90,7 +90,11 @@ class Causes:
     def in_members(self, moment: Moment, refusal: str, hosts: list[Host]) -> str:
         """Return why none of these members need give a moment."""
         self.look_at_messages()
-        if self.is_cluster_troubled and re.search(f"{_UNREACHABLE}|{_TOO_OLD}", refusal):
+        if self.may_differ and re.search("the copy at .+ differs", refusal):
+            return "a copy that differs"
+        if self.is_cluster_troubled and re.search(
+            f"{_UNREACHABLE}|{_TOO_OLD}|no majority has confirmed", refusal
+        ):
             return "outage"
         is_damaged = [any(each.folder == host.directory for each in self.damage) for host in hosts]
         if _TOO_OLD not in refusal and not self.names_damage(refusal):

@@ -58,7 +58,7 @@ class Restore(Disaster):
         self.lose_all()
         host = self.chance.choice(self.rig.members)
         words = [*self.site.archive.words, host.directory, "--at", at, "--address", host.address]
-        self.begin_again("dqlite_dbapi", "restore", *words)
+        self.begin_again("dqlite_dbapi", "restore", *words, "--continue-archive")
         return f"{self.name}: {at} at {host.address}"
 
     def before(self) -> str:

@@ -54,7 +54,7 @@ class SecondCluster(SiteFault):
         (host,) = rig.hosts
         self.folder.mkdir(exist_ok=True)
         words = [*self.site.archive.words, host.directory, "--at", "now", "--address", host.address]
-        problem = command("dqlite_dbapi", "restore", *words)
+        problem = command("dqlite_dbapi", "restore", *words, "--continue-archive")
         assert not problem, f"{self.name}: {problem}"
 
     def use(self, rig: Rig, trouble: str = "", *, writes: bool = True) -> None:

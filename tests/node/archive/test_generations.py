@@ -49,7 +49,9 @@ def test_a_restored_cluster_begins_a_generation(make_node, folder, tmp_path, eve
                     pass
     with make_node(archive=folder, archive_interval=SOON):
         eventually(lambda: list(folder.glob("*/base/*")))
-    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    restore_member(
+        str(folder), tmp_path / "new", member.address, time.time(), continues_archive=True
+    )
     with Node(member.address, tmp_path / "new", archive=folder, archive_interval=SOON) as new:
         new.wait_ready()
         insert([new.address], 10)
@@ -63,7 +65,9 @@ def test_restored_member_archives_its_writes_even_if_it_stops_at_once(make_node,
     """Its new generation is of no use without a base."""
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
-    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    restore_member(
+        str(folder), tmp_path / "new", member.address, time.time(), continues_archive=True
+    )
     with Node(member.address, tmp_path / "new", archive=folder, **PATIENT_STOP) as new:
         new.wait_ready()
         insert([new.address], 1)
@@ -81,7 +85,9 @@ def test_archiving_continues_if_a_metadata_file_is_damaged_after_the_start(
 ):
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
-    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    restore_member(
+        str(folder), tmp_path / "new", member.address, time.time(), continues_archive=True
+    )
     folder.rename(tmp_path / "away")
     folder.write_text("not a folder")
     with Node(member.address, tmp_path / "new", archive=folder, archive_interval=SOON) as new:

@@ -156,7 +156,7 @@ def test_restores_hit_the_right_time_after_a_start_with_the_clock_ahead(
         directory, address = cluster.members[0].data_dir, cluster.addresses[0]
         for source in (str(directory), str(folder)):
             assert [count_at(source, each, tmp_path) for each in moments] == [1, 2, 3, 4]
-        restore_member(str(folder), tmp_path / "new", address, moments[1])
+        restore_member(str(folder), tmp_path / "new", address, moments[1], continues_archive=True)
         with Node(address, tmp_path / "new", **options) as member:
             member.wait_ready()
             moments += [insert([address], 5), insert([address], 1)]

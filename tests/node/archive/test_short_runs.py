@@ -78,7 +78,7 @@ def test_exiting_script_waits_until_a_slow_store_has_its_commits(
     """It has restored first, so it needs a segment and a base. No other time limit ends it."""
     with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
-    restore_member(str(folder), tmp_path / "job", "", time_format.NEWEST)
+    restore_member(str(folder), tmp_path / "job", "", time_format.NEWEST, continues_archive=True)
     arguments = [tmp_path / "job", folder, ending, *running_first(SLOW_AT_THE_STOP)]
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT, *arguments], capture_output=True, text=True, check=True
