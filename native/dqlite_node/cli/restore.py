@@ -17,8 +17,8 @@ from dqlite_dbapi.cli.url_argument import UrlCommand
 from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 
-def _at_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options of `restore` that go back in time, in the order of the help."""
+def _member_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options of `restore` that make a member's directory."""
     for add in (
         click.option(
             "--continue-archive",
@@ -38,6 +38,14 @@ def _at_options(command: Callable[..., None]) -> Callable[..., None]:
             help="With --at: create FILE as the data directory of a new cluster's first member,"
             " which has this address.",
         ),
+    ):
+        command = add(command)
+    return command
+
+
+def _at_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options of `restore` that go back in time, in the order of the help."""
+    for add in (
         click.option(
             "--format",
             "style",
@@ -149,6 +157,7 @@ _AT_ONLY = (
 )
 @load_options
 @_at_options
+@_member_options
 def restore(
     url: Options | str, path: Path | None, until: float | None, check: bool, **options: Any
 ) -> None:

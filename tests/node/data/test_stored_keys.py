@@ -44,8 +44,14 @@ def test_origin_record_keeps_its_stored_format(tmp_path):
     write_lineage(tmp_path, 1, origin)
     assert yaml.safe_load((tmp_path / "origin.yaml").read_text()) == yaml.safe_load(
         "{member: 1, how: moved, at: noon, founder: 2, ids: [3], addresses: [a],"
-        " is_pending: true, rivals: [b], sources: [{ids: [4], end: 5}]}"
+        " is_pending: true, rivals: [b], sources: [{ids: [4], end: 5, is_cloned: false}]}"
     )
+    assert read_origin(tmp_path, 1) == origin
+
+    path = tmp_path / "origin.yaml"
+    values = yaml.safe_load(path.read_text())
+    del values["sources"][0]["is_cloned"]  # as earlier releases wrote it
+    path.write_text(yaml.safe_dump(values))
     assert read_origin(tmp_path, 1) == origin
 
 
