@@ -38,7 +38,7 @@ pytestmark = pytest.mark.slow
 def payment_at(address, database="app"):
     """Return what a member's own copy has; None while it gives none."""
     try:
-        return dumped_payment([address], database, address=address)
+        return dumped_payment([address], database, address=address, verify=False)
     except Error:
         return None
 
