@@ -13,6 +13,7 @@ from time import monotonic, sleep
 from typing import NamedTuple
 
 from dqlite_dbapi import Error, connect
+from dqlite_node.data.directory.file_names import LAST_ARCHIVE_FILE
 from tests.faults.damage.specimen import SETUP, prepare
 from tests.faults.life.application import is_transient
 from tests.faults.life.files import Damage, damage, kinds_in
@@ -69,6 +70,8 @@ class Trial:
         self.result = Result()
         self._site, self._wanted = site, wanted
         (self._host,) = site.rig.members
+        for record in self._host.directory.rglob(LAST_ARCHIVE_FILE):  # or it would keep archiving
+            record.unlink()
         self._host.back_up()
         site.rig.node_options.update(archive=None, archive_key=None)  # it has to stay as it is
 

@@ -626,8 +626,9 @@ class Restoring(Situation):
     def resume(self, stage: Stage) -> None:
         if DONE not in stage.facts:
             shutil.rmtree(stage.directory(0), ignore_errors=True)
+            archive, address = str(stage.disks / "1"), stage.addresses[0]
             restore_member(
-                str(stage.disks / "1"), stage.directory(0), stage.addresses[0], time.time()
+                archive, stage.directory(0), address, time.time(), continues_archive=True
             )
             stage.note(DONE)
         super().resume(stage)

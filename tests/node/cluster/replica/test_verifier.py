@@ -101,7 +101,7 @@ def test_diverged_leader_resyncs_without_losing_concurrent_writes(three, caplog,
     assert [each.id for each in client.cluster()] == [1, 2, 3]
     assert [is_replaced(each) for each in cluster.members].count(True) == 1
     aside, file = member.data_dir / "older-copy", tmp_path / "old.db"
-    done = tool("restore", aside, file, "--at", "now", "--database", "app")
+    done = tool("restore", aside, file, "--at", "now", "--database", "app", "--no-verify")
     assert done.exit_code == 0, done.stderr
     with closing(sqlite3.connect(file)) as old:
         assert old.execute("SELECT what FROM payment").fetchall() == [(WRONG.decode(),)]

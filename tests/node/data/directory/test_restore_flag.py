@@ -24,7 +24,7 @@ def test_restored_private_member_continues_its_archive(data_dir, tmp_path, caplo
         sql_in(data_dir, CREATE)
     with pytest.raises(ArchiveError, match="contains an archive"):
         restore_member(str(archive), archive, "", NEWEST)
-    restore_member(str(archive), new := tmp_path / "new", "", NEWEST)
+    restore_member(str(archive), new := tmp_path / "new", "", NEWEST, continues_archive=True)
     with App(new, archive=archive):
         sql_in(new, INSERT)
     restore_member(str(archive), tmp_path / "last", "", NEWEST)
