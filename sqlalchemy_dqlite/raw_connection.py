@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from dqlite_dbapi.core.control import BEGIN_BY_MODE, PROCEED, Control, Steps, begins_with_lock
-from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.errors import Busy, OperationalError
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Await, Flow
 from dqlite_dbapi.sql import Statement
@@ -75,10 +75,13 @@ class RawSupervisor:
 
         locks = begins and begins_with_lock(begin)
         yield from self._call_run(partial(second.admit_raw, statement, locks=locks))
-        if begins:
-            yield begin.text
         try:
+            if begins:
+                yield begin.text
             yield PROCEED
+        except Busy:  # which the revision might swallow
+            yield from self._call_run(second.note_busy)
+            raise
         except OperationalError as error:
             is_missing = statement.is_read and any(each in error.message for each in MISSING_SCHEMA)
             if not is_missing or not (yield from self._call_run(second.commit_schema)):

@@ -1,4 +1,4 @@
-"""Warns of a subclass of SQLite's date and time types whose own conversions are not used.
+"""Refuses a subclass of SQLite's date and time types whose own conversions are not used.
 
 SQLAlchemy replaces such a class by the one in the dialect's `colspecs`. Calling its methods anyway
 could make the rows unreadable that have been stored without them.
@@ -12,7 +12,7 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine
 
-from ..warn import warn_once
+from .ignored_options import refuse_or_warn
 
 _BASES = (sqlite.DATE, sqlite.DATETIME, sqlite.TIME)
 _METHODS = (
@@ -25,7 +25,10 @@ _METHODS = (
 
 
 def warn_of_processors(dialect: Dialect, declared: TypeEngine[Any], used: TypeEngine[Any]) -> None:
-    """Warn if `declared` has conversions of its own, and the dialect has replaced it by `used`."""
+    """Raise `CompileError` if `declared` has its own conversions, and `used` has replaced it.
+
+    Code for SQLite gets a warning instead.
+    """
     kind = type(declared)
     base = next((each for each in _BASES if isinstance(declared, each)), None)
     if base is None or isinstance(used, kind):
@@ -33,7 +36,7 @@ def warn_of_processors(dialect: Dialect, declared: TypeEngine[Any], used: TypeEn
 
     ignored = [f"{name}()" for name in _METHODS if getattr(kind, name) is not getattr(base, name)]
     if ignored:
-        warn_once(
+        refuse_or_warn(
             dialect,
             f"the dialect ignores {', '.join(ignored)} of {kind.__module__}.{kind.__qualname__},"
             f" and treats it as a plain sqlite.{base.__name__}. Convert the values in a"

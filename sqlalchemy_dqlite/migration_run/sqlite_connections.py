@@ -138,6 +138,9 @@ class SqliteConnections(SecondConnections):
             return needs_rows and not supervisor.caller.is_atomic_on_sqlite
         return needs_rows or self._needs_ddl(sql, tables)
 
+    def note_busy(self) -> None:
+        """Leave `Busy` to the revision: where the run cannot commit, SQLite would raise it too."""
+
     def commit_schema(self) -> None:
         """Commit if the run may, and has DDL that a query has missed."""
         supervisor = self._supervisor

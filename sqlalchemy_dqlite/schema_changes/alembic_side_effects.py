@@ -18,9 +18,9 @@ from dqlite_dbapi.sql.identifiers import fold, unquoted
 from .apply_operations import Change
 from .catalog import Catalog
 from .column_resolution import Operation
-from .compile_definitions import reflected_type
+from .compile_definitions import compile_column, reflected_type
 from .log import log
-from .strict_mode import OPT_OUT, is_strict
+from .strict_mode import OPT_OUT, follows_sqlite, is_strict, refuse
 
 
 def is_stray_index(name: object) -> bool:
@@ -120,13 +120,26 @@ def drop_unnamed_checks(change: Change, reflect_args: Sequence[object]) -> None:
             log.warning("%s loses %s, as on SQLite", change.table.name, check.text)
 
 
-def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
-    """Log each new column whose `server_default` the batch removes before any row has got it."""
+def fill_by_first_defaults(
+    dialect: Dialect, catalog: Catalog, change: Change, values: dict[Column, str]
+) -> None:
+    """Add to `values` each new column's `server_default`, if the batch goes on to change that.
+
+    PostgreSQL has given it to the existing rows by then. SQLite has not, so code for it gets a
+    warning if the column stays NULL.
+    """
     table = change.table
     for column, item in change.new_columns.items():
         had_default = isinstance(item.server_default, sa.DefaultClause) and item.default is None
-        is_unused = had_default and column in table.columns and not column.find("DEFAULT")
-        if is_unused and catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} LIMIT 1"):
+        if not had_default or column not in table.columns:
+            continue
+
+        first = compile_column(dialect, item)
+        old, new = ([c.text_from(1) for c in each.find("DEFAULT")] for each in (first, column))
+        if not follows_sqlite(dialect) and first.type == column.type:
+            if old and old != new:
+                values[column] = old[0]
+        elif not new and catalog.has_rows(table.name):
             log.warning(
                 "%s.%s is NULL in the existing rows, as on SQLite: to fill it, remove its"
                 " server_default in a later batch",
@@ -135,13 +148,18 @@ def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
             )
 
 
-def warn_of_omitted_columns(catalog: Catalog, copy: Definition, stored: Definition) -> None:
-    """Log each column that loses its values because `copy_from` does not list it."""
+def check_omitted_columns(
+    dialect: Dialect, catalog: Catalog, copy: Definition, stored: Definition
+) -> None:
+    """Refuse to lose a column's values because `copy_from` lacks it; for SQLite, only log that."""
     for column in stored.columns:
         is_lost = copy.column(column.name) is None and not column.find("AS")
         if is_lost and _has_values(catalog, stored.name, column.name):
-            message = "%s.%s is dropped with its values, since copy_from lacks it"
-            log.warning(message, stored.name, column.name)
+            name = f"{stored.name}.{column.name}"
+            if not follows_sqlite(dialect):
+                problem = f"{name} would be dropped with its values, since copy_from lacks it"
+                refuse(dialect, problem, "List it there, and call drop_column() if it is to go")
+            log.warning("%s is dropped with its values, since copy_from lacks it", name)
 
 
 def _has_values(catalog: Catalog, table: str, column: str) -> bool:

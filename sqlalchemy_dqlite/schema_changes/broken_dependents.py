@@ -60,7 +60,7 @@ class Dependents:
         """Raise `CommandError` if an object that worked still exists and no longer works.
 
         Otherwise the present schema is what the next call compares with. Suspended triggers are
-        resumed first.
+        resumed first, and changes of type must be finished.
         """
         if (
             self._tracker.kept
@@ -69,6 +69,7 @@ class Dependents:
         ):
             self._tracker.finish()
         self._compare()
+        self._tracker.unfinished.check()
 
     def _compare(self) -> None:
         objects = {(row[0], fold(row[1])): SchemaRow(*row) for row in self._run(_SCHEMA)}

@@ -73,6 +73,10 @@ class Catalog:
             return []
         return [tuple(row) for row in self.connection.exec_driver_sql(sql)]
 
+    def has_rows(self, table: str) -> bool:
+        """Whether a table has a row. Offline none has."""
+        return bool(self.rows(f"SELECT 1 FROM {self.qualified(table)} LIMIT 1"))
+
     def objects(self, *kinds: str, table: str | None = None) -> list[SchemaRow]:
         """Return the objects of some kinds, or those of one table, in the order of creation."""
         if table not in self._cache:

@@ -230,7 +230,8 @@ def test_an_unknown_time_zone_is_refused(make_engine):
         (sqlite.DATE, "bind_processor", date(2026, 1, 5), "2026-01-05"),
     ],
 )
-def test_ignored_processor_of_a_subclass_warns_once(
+@pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
+def test_ignored_processor_of_a_subclass_warns_code_for_sqlite_once(
     connection, own_log, base, method, value, stored
 ):
     own = type("Own", (base,), {method: lambda *_: repr})
@@ -243,6 +244,15 @@ def test_ignored_processor_of_a_subclass_warns_once(
     (message,) = own_log.messages
     assert f"{method}() of {own.__module__}.Own" in message
     assert "TypeDecorator" in message
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
+@pytest.mark.parametrize("base", [sqlite.DATETIME, sqlite.TIME, sqlite.DATE])
+def test_ignored_processor_of_a_subclass_is_refused(connection, base):
+    table = table_of(type("Own", (base,), {"bind_processor": lambda *_: repr})())
+    for statement in (sa.schema.CreateTable(table), table.insert().values(a=None)) * 2:
+        with pytest.raises(sa.exc.SQLAlchemyError, match=r"bind_processor\(\).*TypeDecorator"):
+            connection.execute(statement)
 
 
 def test_own_date_format_and_type_decorator_apply_without_a_warning(connection, own_log):

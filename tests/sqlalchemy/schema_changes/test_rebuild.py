@@ -356,7 +356,7 @@ def test_recreate_never_forbids_and_always_forces_a_rebuild(site):
 @pytest.mark.parametrize("way", ["batch", "offline"])
 def test_copy_from_replaces_the_stored_definition(site, way):
     site.script("CREATE TABLE t (a TEXT UNIQUE, b INTEGER, c); CREATE INDEX ix ON t (a)")
-    site.script("INSERT INTO t VALUES ('x', 1, 2); CREATE INDEX gone ON t (a, c)")
+    site.script("INSERT INTO t VALUES ('x', 1, NULL); CREATE INDEX gone ON t (a, c)")
     table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Text), sa.Column("b", sa.Integer))
     sa.Index("ix", table.c.a)
     sa.Index("new", table.c.a)
@@ -365,6 +365,17 @@ def test_copy_from_replaces_the_stored_definition(site, way):
     assert site.rows("SELECT * FROM t") == [("x", 1)] * 2
     indexes = "SELECT i.name, c.name FROM pragma_index_list('t') i, pragma_index_info(i.name) c"
     assert sorted(site.rows(indexes)) == [("ix", "z"), ("new", "z")]
+
+
+@pytest.mark.parametrize("later", [None, "other"])
+def test_existing_rows_get_the_first_default_of_a_new_column(site, later):
+    site.script("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+    site.batch(
+        lambda b: b.add_column(sa.Column("n", sa.Text, server_default="first")),
+        lambda b: b.alter_column("n", server_default=later),
+    )
+    site.script("INSERT INTO t (a) VALUES (2)")
+    assert site.rows("SELECT * FROM t") == [(1, "first"), (2, later)]
 
 
 def test_reflected_copy_from_keeps_autoincrement_and_collation(site):
