@@ -72,7 +72,7 @@ def _resolve_loss(
         transaction.start_over()
 
     undoes_all = kind is Kind.ROLLBACK_TO and 0 < len(savepoints) <= loss.empty_savepoints
-    if undoes_all and (is_outermost or loss.cause is not None):
+    if undoes_all and not transaction.is_serializable and (is_outermost or loss.cause is not None):
         yield from _reopen(executor, loss, savepoints, execute)
         return True
     return False

@@ -109,6 +109,7 @@ def test_documented_health_checks_pass_on_a_healthy_cluster(reader: Reader) -> N
         line for p in pages for b in blocks(p) if b.test == name for line in b.code.splitlines()
     ]
     assert len(lines) > 5
+    reader.run(f'dqlite-py sql - "{BOOK}"')  # for --read
     for line in dict.fromkeys(lines):
         if "doctor" in line:  # its status is 1 if it has advice for this machine
             assert "## Advice" in reader.run(f"{line} || test $? = 1")
