@@ -111,10 +111,11 @@ def test_term_and_checksum_records_keep_their_field_order(tmp_path):
         previous=Previous(end=8, is_same_log=True, gap=9),
         addresses=("a",),
         home="h",
+        refuses_clones=True,
     )
     archive.put_term(1, term)
     archive.put_checksums(1, Checksums(entry=1, stored=2, databases={"app": 3}))
     assert [archive.get(name) for name in archive.names("000001/")] == [
         b'[1, 2, {"app": 3}]',
-        b'[1, [[2], 3], [4, 5, 6, 7], [8, true, 9], ["a"], "h"]',
+        b'[1, [[2], 3], [4, 5, 6, 7], [8, true, 9], ["a"], "h", true]',
     ]
