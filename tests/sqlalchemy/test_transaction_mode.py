@@ -166,6 +166,8 @@ class Program:
             self.connection.execution_options(**options)
 
     def invalidate(self):
+        if self.chance.random() < 0.3:
+            self.connection.connection.invalidate()
         self.connection.invalidate()
 
     def disconnect(self):
