@@ -174,6 +174,7 @@ def test_health_warns_of_a_long_held_lock(seconds, count):
             'INSERT INTO "t" VALUES (?, ?, ?',
         ),
         ('UPDATE t SET "a" = "text" -- 7', 'UPDATE t SET "a" = ?'),
+        ('ON a = "user".id AND b like "text"', 'ON a = "user".id AND b like ?'),
     ],
 )
 def test_literals_are_masked_in_displayed_sql(sql, shown):

@@ -77,6 +77,9 @@ class Program:
             has_other_written, has_read_changed, has_committed = seen.overlap
             assert not has_read_changed, seen
             assert not (has_other_written and has_committed), seen
+        if self.connection.get_execution_options().get("dqlite_exactly_once"):
+            # The member decides whether a concurrent transaction keeps the lock after its token.
+            return seen._replace(overlap=seen.overlap[0] and seen.overlap[2], savepoint_locks=None)
         return seen
 
     def rolled_back(self, sql, clean_up):
