@@ -136,7 +136,7 @@ def fill_by_first_defaults(
 
         first = compile_column(dialect, item)
         old, new = ([c.text_from(1) for c in each.find("DEFAULT")] for each in (first, column))
-        if not follows_sqlite(dialect) and first.type == column.type:
+        if not follows_sqlite(dialect):
             if old and old != new:
                 values[column] = old[0]
         elif not new and catalog.has_rows(table.name):
@@ -149,16 +149,27 @@ def fill_by_first_defaults(
 
 
 def check_omitted_columns(
-    dialect: Dialect, catalog: Catalog, copy: Definition, stored: Definition
+    dialect: Dialect,
+    catalog: Catalog,
+    copy: Definition,
+    stored: Definition,
+    operations: list[Operation],
 ) -> None:
-    """Refuse to lose a column's values because `copy_from` lacks it; for SQLite, only log that."""
+    """Refuse to lose a column's values because `copy_from` lacks it; for SQLite, only log that.
+
+    A `drop_column` permits that loss. It is removed from `operations`, since it has nothing to do.
+    """
     for column in stored.columns:
-        is_lost = copy.column(column.name) is None and not column.find("AS")
-        if is_lost and _has_values(catalog, stored.name, column.name):
+        if copy.column(column.name) is not None:
+            continue
+        own = [each for each in operations if fold(each.column_name or "") == fold(column.name)]
+        if own and own[0].method == "drop_column" and not follows_sqlite(dialect):
+            operations[:] = [each for each in operations if each is not own[0]]
+        elif not column.find("AS") and _has_values(catalog, stored.name, column.name):
             name = f"{stored.name}.{column.name}"
             if not follows_sqlite(dialect):
                 problem = f"{name} would be dropped with its values, since copy_from lacks it"
-                refuse(dialect, problem, "List it there, and call drop_column() if it is to go")
+                refuse(dialect, problem, "List it there, or call drop_column() if it is to go")
             log.warning("%s is dropped with its values, since copy_from lacks it", name)
 
 

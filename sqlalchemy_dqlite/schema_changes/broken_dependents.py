@@ -24,7 +24,7 @@ from dqlite_dbapi.sql.identifiers import (
     unquoted,
 )
 
-from .catalog import SchemaRow
+from .catalog import SchemaRow, is_refusal
 from .log import log
 from .preserved_trigger_guard import BatchTracker
 from .strict_mode import follows_sqlite, refuse
@@ -56,11 +56,11 @@ class Dependents:
         self._names_in = cache(names_in)
         self._compare()
 
-    def check(self) -> None:
+    def check(self, *, is_last: bool = True) -> None:
         """Raise `CommandError` if an object that worked still exists and no longer works.
 
         Otherwise the present schema is what the next call compares with. Suspended triggers are
-        resumed first, and changes of type must be finished.
+        resumed first, and changes of type must be finished. `is_last`: no revision follows.
         """
         if (
             self._tracker.kept
@@ -69,7 +69,7 @@ class Dependents:
         ):
             self._tracker.finish()
         self._compare()
-        self._tracker.unfinished.check()
+        self._tracker.unfinished.check(is_last=is_last)
 
     def _compare(self) -> None:
         objects = {(row[0], fold(row[1])): SchemaRow(*row) for row in self._run(_SCHEMA)}
@@ -165,12 +165,6 @@ class Dependents:
             if not (is_refusal(error) or isinstance(error, NotSupportedError | ProgrammingError)):
                 raise
             raise _BrokenError(error.message) from None
-
-
-def is_refusal(error: BaseException | None) -> bool:
-    """Whether SQLite rejected the statement itself, leaving the transaction usable."""
-    name = getattr(error, "sqlite_errorname", None) or ""
-    return name.startswith(("SQLITE_ERROR", "SQLITE_AUTH", "SQLITE_CORRUPT_VTAB"))
 
 
 def _affected(

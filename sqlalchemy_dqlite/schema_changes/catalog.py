@@ -21,6 +21,9 @@ from dqlite_dbapi.sql.virtual_tables import is_virtual
 if TYPE_CHECKING:
     from sqlalchemy.sql.compiler import DDLCompiler
 
+#: A full-text table differs from its content. The driver has no name for this extended code.
+_SQLITE_CORRUPT_VTAB = 267
+
 _HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")
 
 
@@ -144,6 +147,13 @@ class Catalog:
             return False
         driver: Any = self.connection.connection.driver_connection
         return bool(driver.control.transaction.is_open)  # `in_transaction` also counts a lost one
+
+
+def is_refusal(error: BaseException | None) -> bool:
+    """Whether SQLite rejected the statement itself, leaving the transaction usable."""
+    name = getattr(error, "sqlite_errorname", None) or ""
+    is_index_stale = getattr(error, "code", None) == _SQLITE_CORRUPT_VTAB
+    return is_index_stale or name.startswith(("SQLITE_ERROR", "SQLITE_AUTH"))
 
 
 def message_of(error: DBAPIError) -> str:

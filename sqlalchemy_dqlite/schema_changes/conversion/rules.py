@@ -40,6 +40,7 @@ _KINDS: dict[type[TypeEngine[Any]], Kind] = {
     sa.BINARY: Kind.BINARY, sa.VARBINARY: Kind.BINARY, sa.JSON: Kind.JSON, sa.Uuid: Kind.UUID,
     sa.Date: Kind.DATE, sa.Time: Kind.TIME, sa.DateTime: Kind.DATETIME,
 }  # fmt: skip
+_UUID_LENGTH = 36  # with hyphens
 _SAMPLE = datetime.datetime(2001, 2, 3, 4, 5, 6, 7)
 #: For each kind, a value that shows whether a type has a `storage_format` of its own.
 _SAMPLES = {Kind.DATE: _SAMPLE.date(), Kind.TIME: _SAMPLE.time(), Kind.DATETIME: _SAMPLE}
@@ -84,6 +85,12 @@ class ColumnType(NamedTuple):
     def may_have_jsonb(self) -> bool:
         """Whether a column of this type may have documents in that form."""
         return self.writes_jsonb or self.declared.upper() == "JSONB"
+
+    @property
+    def has_room_for_hyphens(self) -> bool:
+        """Whether it is a text that may have the 36 characters of a UUID."""
+        length = getattr(self.impl, "length", None)
+        return self.kind is Kind.TEXT and (not length or length >= _UUID_LENGTH)
 
     @property
     def scale(self) -> int | None:

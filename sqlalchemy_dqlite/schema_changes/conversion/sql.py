@@ -138,6 +138,13 @@ UUID = let(
 #: Without new hyphens: revisions for SQLite add them in their next statement. A number is what a
 #: column that is declared UUID has made of one.
 TEXT_OF_UUID = f"CASE WHEN typeof(v) IN ('text', 'blob') THEN {TEXT} END"
+#: As PostgreSQL writes it. Text that is no UUID stays as it is.
+HYPHENATED_UUID = let(
+    "iif(u IS NULL, v, printf('%.8s-%.4s-%.4s-%.4s-%s',"
+    " u, substr(u, 9), substr(u, 13), substr(u, 17), substr(u, 21)))",
+    u=f"iif(typeof(v) IN ('text', 'blob'), {UUID}, NULL)",
+    v=TEXT_OF_UUID,
+)
 BINARY_OF_UUID = f"unhex({UUID})"
 
 _MIDNIGHT = "00:00:00.000000"

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
-
 import pytest
 import sqlalchemy as sa
 from alembic.migration import MigrationContext
@@ -12,10 +10,9 @@ from alembic.util import CommandError
 
 from tests.support.migrations import run_revisions
 
-ID = uuid.UUID("9b2f6c1e-7a44-4d0b-8f31-5c2e9d7a1b60")
-SCHEMA = f"""
-    CREATE TABLE t (state TEXT, n TEXT DEFAULT '', u CHAR(32), body TEXT);
-    INSERT INTO t VALUES ('old', '1', '{ID.hex}', 'one');
+SCHEMA = """
+    CREATE TABLE t (state TEXT, n TEXT DEFAULT '', body TEXT);
+    INSERT INTO t VALUES ('old', '1', 'one');
     CREATE VIRTUAL TABLE words USING fts5(body, content='t');
     INSERT INTO words (words) VALUES ('rebuild')
 """
@@ -34,10 +31,6 @@ TO_ENUM = alter("state", type_=sa.Enum("new", "done"))
 CHANGES = {
     "Enum cannot read": (TO_ENUM, sql("UPDATE t SET state = 'new'")),
     "has the default": (alter("n", type_=sa.Integer), alter("n", server_default="0")),
-    "without hyphens": (
-        alter("u", type_=sa.String(36), existing_type=sa.Uuid),
-        sql(f"UPDATE t SET u = '{ID}'"),
-    ),
     "may have indexed": (
         alter("body", dqlite_using="'two'"),
         sql("INSERT INTO words (words) VALUES ('rebuild')"),
@@ -78,7 +71,7 @@ def test_later_revision_may_finish_the_change(site, problem):
     assert site.rows("SELECT * FROM alembic_version") == [("2",)]
 
 
-@each_change
+@pytest.mark.parametrize("problem", ["has the default", "may have indexed"])
 def test_change_has_to_be_finished_before_each_commit_of_a_revision(site, problem):
     change, finish = CHANGES[problem]
     with pytest.raises(CommandError, match=problem):
@@ -109,17 +102,69 @@ def test_values_do_not_matter_once_their_type_is_gone(site, then):
     run(site.engine, TO_ENUM, then)
 
 
-def test_renamed_column_is_still_checked(site):
-    with pytest.raises(CommandError, match=r"t\.status has values"):
-        run(site.engine, TO_ENUM, alter("state", new_column_name="status"))
+def test_later_revision_may_update_values_after_a_commit(site):
+    run(site.engine, *CHANGES["Enum cannot read"], transaction_per_migration=True)
+    assert site.rows("SELECT state FROM t") == [("new",)]
+
+
+@pytest.mark.parametrize(("later", "hint"), [(0, "in the revision"), (1, "now: .* is committed")])
+def test_unreadable_values_fail_the_last_revision_of_several_commits(site, later, hint):
+    revisions = [sql("SELECT 1"), TO_ENUM, *[sql("SELECT 1")] * later]
+    with pytest.raises(CommandError, match=f"Enum cannot read.*Do that {hint}"):
+        run(site.engine, *revisions, transaction_per_migration=True)
+    assert site.rows("SELECT * FROM alembic_version") == [(str(1 + later),)]
+
+
+@each_change
+def test_finished_change_does_not_restrict_later_revisions(site, problem):
+    run(site.engine, *CHANGES[problem], sql("INSERT INTO t VALUES ('added later', 1, 'three')"))
+
+
+def test_new_table_of_the_same_name_is_not_checked(site):
+    def replace(op):
+        op.drop_table("t")
+        op.execute("CREATE TABLE t AS SELECT 'free' AS state, 'one' AS body")
+
+    run(site.engine, TO_ENUM, replace)
+
+
+@pytest.mark.parametrize(
+    ("rename", "name"),
+    [
+        (alter("state", new_column_name="status"), "t.status"),
+        (sql("ALTER TABLE t RENAME COLUMN State TO status"), "t.status"),
+        (sql('ALTER TABLE main.t RENAME "state" TO status;'), "t.status"),
+        (lambda op: (op.drop_table("words"), op.rename_table("t", "U")), "U.state"),
+    ],
+)
+def test_renamed_column_or_table_is_still_checked(site, rename, name):
+    with pytest.raises(CommandError, match=f"{name} has values"):
+        run(site.engine, TO_ENUM, rename)
+
+
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        "INSERT INTO words (words) VALUES ('optimize')",
+        "INSERT INTO words (rowid, body) VALUES (9, 'nine')",
+        "ALTER TABLE words RENAME TO terms",
+    ],
+)
+def test_other_statements_do_not_count_as_the_rebuild_of_a_full_text_table(site, module, step):
+    site.script(f"DROP TABLE words; CREATE VIRTUAL TABLE words USING {module}(body, content='t')")
+    site.script("INSERT INTO words (words) VALUES ('rebuild')")
+    change, finish = CHANGES["may have indexed"]
+    with pytest.raises(CommandError, match="may have indexed"):
+        run(site.engine, change, sql(step))
+    run(site.engine, change, finish)
+
+
+def test_full_text_table_needs_no_rebuild_if_its_words_stay(site):
+    run(site.engine, alter("body", dqlite_using="upper(body)"))
 
 
 @pytest.mark.parametrize("step", ["DELETE FROM t", "DROP TABLE words"])
 def test_full_text_table_needs_no_rebuild_without_rows_or_once_it_is_dropped(site, step):
     change, _ = CHANGES["may have indexed"]
     run(site.engine, *((sql(step), change) if "DELETE" in step else (change, sql(step))))
-
-
-def test_uuids_keep_their_digits_on_request(site):
-    run(site.engine, alter("u", type_=sa.Text, existing_type=sa.Uuid, dqlite_using="u"))
-    assert site.rows("SELECT u FROM t") == [(ID.hex,)]
