@@ -24,7 +24,7 @@ _METHODS = (
 )
 
 
-def warn_of_processors(dialect: Dialect, declared: TypeEngine[Any], used: TypeEngine[Any]) -> None:
+def check_processors(dialect: Dialect, declared: TypeEngine[Any], used: TypeEngine[Any]) -> None:
     """Raise `CompileError` if `declared` has its own conversions, and `used` has replaced it.
 
     Code for SQLite gets a warning instead.
