@@ -10,7 +10,11 @@ from typing import NamedTuple
 from dqlite_dbapi.sql.ddl import affinity
 
 #: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
-_FOR_NUMBERS = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)
+_FOR_NUMBERS = re.compile(
+    r"\b(?:\w*INT(?<!POINT)|INTEGER|REAL|FLOAT|DOUBLE|NUM(?:ERIC|BER)?|DEC(?:IMAL)?|\w*MONEY)"
+    r"[0-9]*\b",
+    re.IGNORECASE,
+)
 
 
 class Column(NamedTuple):

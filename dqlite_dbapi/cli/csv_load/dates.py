@@ -24,10 +24,11 @@ _YEAR_DIGITS = 4
 _NOON = 12
 
 
-def readings(value: str) -> dict[str, datetime]:
+def readings(value: str, order: str | None = None) -> dict[str, datetime]:
     """Return what a value means for each of `ORDERS` in which it is a date.
 
-    The year must have four digits. With points between three numbers, the day comes first.
+    The year must have four digits. With points between three numbers, the day comes first, unless
+    the user has given an `order`.
     """
     match = _WRITTEN(value.strip().lower())
     if match is None:
@@ -45,16 +46,16 @@ def readings(value: str) -> dict[str, datetime]:
         return {}
     elif first.isalpha():
         parts = [(third, first, second)] * 2
-    elif second.isalpha() or "." in separator:
+    elif second.isalpha() or ("." in separator and order is None):
         parts = [(third, second, first)] * 2
     else:
         parts = [(third, second, first), (third, first, second)]
 
     found = {}
     time = (hour, minute, seconds, int(fraction.ljust(6, "0")))
-    for order, (year, month, day) in zip(ORDERS, parts, strict=True):
+    for each, (year, month, day) in zip(ORDERS, parts, strict=True):
         with suppress(ValueError):
-            found[order] = datetime(int(year), _month(month), int(day), *time)
+            found[each] = datetime(int(year), _month(month), int(day), *time)
     return found
 
 

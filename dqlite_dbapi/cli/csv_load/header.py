@@ -34,10 +34,21 @@ def _kinds(rows: Rows, at: int) -> set[str]:
     return {kind_of(row[at]) for row in rows if at < len(row)} - {""}
 
 
-def _has_name_above_values(first: Sequence[str], below: Rows) -> bool:
-    """Whether `first` has a word in a column that otherwise has only numbers, dates or the like."""
+def names_above_values(first: Sequence[str], below: Rows) -> int:
+    """Count the words of `first` in columns that otherwise have only numbers, dates or the like."""
     columns = (_kinds(below, at) for at, text in enumerate(first) if kind_of(text) == "words")
-    return any(kinds and "words" not in kinds for kinds in columns)
+    return sum(bool(kinds) and "words" not in kinds for kinds in columns)
+
+
+def _years(first: Sequence[str], below: Rows) -> set[str]:
+    """Return the years that name columns: there are several, and not only years below them."""
+    years = {
+        text
+        for at, text in enumerate(first)
+        if _YEAR(text.strip())
+        and not (below and all(_YEAR("".join(row[at:][:1])) for row in below))
+    }
+    return years if len(years) > 1 else set()
 
 
 def is_header(first: Sequence[str], below: Rows, columns: Sequence[Column]) -> bool:
@@ -46,19 +57,20 @@ def is_header(first: Sequence[str], below: Rows, columns: Sequence[Column]) -> b
     if columns:
         return all(match_header(names, columns))
     has_values = any(kind_of(name) != "words" and not _YEAR(name.strip()) for name in names)
-    return not has_values and _has_name_above_values(first, below)
+    return not has_values and names_above_values(first, below) > 0
 
 
 def doubt_of_names(first: Sequence[str], below: Rows) -> str | None:
     """Say why the first line may not have the names for a new table; None if it has them."""
-    if _has_name_above_values(first, below):
+    if names_above_values(first, below):
         return None
     if _COMMENT(first[0]):
         return f"{shortened(first[0], 40)!r} may be a name, or a comment to leave out with --skip"
 
+    years = _years(first, below)
     for at, text in enumerate(first):
         kind = kind_of(text)
-        is_value = kind not in ("", "words") and not _YEAR(text.strip())  # years are often names
+        is_value = kind not in ("", "words") and text not in years
         if is_value and (kind in _kinds(below, at) or not below):
             return f"{shortened(text, 40)!r} may be a name, or a value; for a row, use --no-header"
     return None

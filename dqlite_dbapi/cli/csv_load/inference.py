@@ -38,7 +38,7 @@ _SIGNED = re.compile(
 _MAYBE_COMMA = re.compile(r"-?[0-9]+(?:[.,\s][0-9]{3})*(?:[.,][0-9]+)?").fullmatch
 CURRENCY = (
     r"[A-Z]{0,2}[$\xa2-\xa5\u20a0-\u20c0\u5143\u5186]|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD"
-    r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|Rs\.?"
+    r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|R[sp]\.?"
 )
 #: Credit and debit stand after a number, or before one with cents. DR-1 and CR7 are names.
 _UNIT = rf"(?:{CURRENCY}|%|[CD][Rr](?![^.,]*[0-9][^.,]*\Z))"

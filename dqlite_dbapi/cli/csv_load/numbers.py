@@ -65,17 +65,15 @@ class Numbers(Values):
         first = spelling.first
         either = first.get(Trait.EITHER_POINT) or first.get(Trait.EITHER_COMMA)
         own = spelling.decimal_signs
-        signs = own or in_file
-        if given:
-            # Coordinates often have points in any file: beside 52.5201, 13.405 has decimals.
-            signs = {"."} if "." in own and Trait.EITHER_COMMA not in first else {given}
-        elif not own and either:
-            signs = self._usual_signs(in_file, separator)
-
-        if either and len(signs) != 1:
-            self._notice(either, "numbers that may have decimals or thousands", _WHICH_SIGN)
-        elif own == {","} and "." in in_file and separator == "," and not given:
-            self._doubt_commas()
+        signs = {given} if given else own or self._usual_signs(in_file, separator)
+        if given and own - signs:
+            signs = self._against_option(given, either)
+        elif either and len(signs) != 1:
+            hint = self._or_text(_WHICH_SIGN)
+            self._notice(either, "numbers that may have decimals or thousands", hint)
+        elif not given and (separator != ";" or signs != {","}):
+            option = "--decimal-comma" if signs == {","} else "--decimal-point"
+            self._doubt_list(spelling.possible_list, option)
 
         self._sign = "," if signs == {","} else "."
         has_groups = self._sign == "," and Trait.EITHER_POINT in first
@@ -85,21 +83,41 @@ class Numbers(Values):
 
     def _usual_signs(self, in_file: set[str], separator: str) -> set[str]:
         """Return the possible decimal signs of a column whose own numbers prove none."""
+        first = self.spelling.first
         is_whole = self.column.affinity == "INTEGER"
-        if Trait.EITHER_POINT not in self.spelling.first:
-            return in_file or ({"."} if is_whole else set())
-        if Trait.EITHER_COMMA in self.spelling.first or separator == ";":
-            return in_file
-        if separator == "," and in_file:
-            return in_file | {"."}
+        has_currency = bool(self.spelling.currencies)
+        if Trait.EITHER_POINT not in first:
+            # Beside semicolons, points are usually those of positions, times or coordinates.
+            others = set() if separator == ";" and in_file == {"."} else in_file
+            return others or ({"."} if is_whole else set())
+
+        if in_file == {","}:
+            # If each value has three digits after its point, they may be coordinates.
+            is_count = is_whole or (Trait.WHOLE in first and separator != ",")
+            return in_file if has_currency or is_count else set()
+        if has_currency or separator == ";" or Trait.EITHER_COMMA in first:
+            return set()
         return in_file or (set() if is_whole else {"."})
 
-    def _doubt_commas(self) -> None:
-        """Doubt "1,2" in a new column, if the file has commas as separators, and decimal points."""
-        if not self._declared and not self.spelling.currencies:
-            hint = f"if they are numbers, use --decimal-comma; {as_written(self.column)}"
-            value = self.spelling.first[Trait.COMMA]
-            self._notice(value, "values with a comma, in a file with decimal points", hint)
+    def _against_option(self, given: str, either: str | None) -> set[str]:
+        """Return the decimal signs of a column in which a number has another than the option."""
+        first = self.spelling.first
+        own = self.spelling.decimal_signs
+        # Coordinates have points in any file: beside 52.5201, 13.405 has decimals.
+        if own == {"."} and Trait.COORDINATE in first and Trait.EITHER_COMMA not in first:
+            return own
+
+        other = first[Trait.POINT if given == "," else Trait.COMMA]
+        if either:
+            hint = f"correct them, or leave the option out if {either!r} has their decimal sign"
+            self._notice(other, "numbers with another decimal sign", self._or_text(hint))
+        self._doubt_list(self.spelling.possible_list, type_option(self.column, "NUMERIC"))
+        return own
+
+    def _doubt_list(self, value: str | None, option: str) -> None:
+        if value:
+            hint = self._or_text(f"if they are numbers, use {option}")
+            self._notice(value, "values that may be numbers or lists", hint)
 
     def notices(self) -> list[Notice]:
         """See `Values`. Only the first doubt is returned, since the others may follow from it."""
@@ -171,9 +189,8 @@ class Numbers(Values):
             return
 
         if Trait.WORDS not in first:
-            if Trait.ODD_SIGN in first and Trait.WHOLE in first:
-                what = "values that may be numbers with a sign"
-                self._notice(first[Trait.ODD_SIGN], what, self._or_text(numbers))
+            if (odd := self.spelling.odd) and Trait.WHOLE in first:
+                self._notice(odd, "values that may be numbers or text", self._or_text(numbers))
         elif stats.word and (stats.has_fractions or not stats.has_other_words):
             self._doubt_word(stats.word)
         elif self._first(Form.WORDS, Form.BLOB) is None:  # so all are amounts, such as 12%

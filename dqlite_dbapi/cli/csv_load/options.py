@@ -14,7 +14,7 @@ class CsvOptions(NamedTuple):
     interrupted load of the file; False: insert all of its rows. `has_quotes`: False if quotation
     marks belong to the values. `skip`: number of lines above the table. `pad`: rows may lack their
     last values, which are then empty. `has_header`: whether the first line has names.
-    `date_order`: "dmy" or "mdy".
+    `date_order`: "dmy" or "mdy". `has_totals`: whether rows that say Total are left out.
     """
 
     separator: str | None = None
@@ -28,3 +28,4 @@ class CsvOptions(NamedTuple):
     pad: bool = False
     has_header: bool | None = None
     date_order: str | None = None
+    has_totals: bool | None = None

@@ -16,8 +16,10 @@ from typing import Any, NamedTuple, TextIO
 
 import click
 
+from dqlite_dbapi.cli.csv_load.columns import Column
 from dqlite_dbapi.cli.csv_load.inference import is_literal
-from dqlite_dbapi.cli.csv_load.title import IsHeader, find_title
+from dqlite_dbapi.cli.csv_load.title import find_title
+from dqlite_dbapi.cli.csv_load.totals import has_label
 from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 
 #: Names of files that are read as CSV; values in the second and third are separated by tabs.
@@ -40,6 +42,7 @@ _SAMPLE_ROWS = 100
 _SAMPLE = 1 << 20
 #: Characters whose rows are checked together, which is faster than each alone.
 _BLOCK = 1 << 14
+_MAX_NOTES = 10  #: on single lines that are left out
 #: Messages of Python's reader that do not name the cause.
 _CAUSES = (
     ("unexpected end of data", "a quotation mark is opened here and never closed; if such marks"
@@ -154,8 +157,10 @@ class CsvFile:
         self._has_quotes = has_quotes
         self._quoting: Any = csv.QUOTE_NONE if has_quotes is False else csv.QUOTE_MINIMAL
         self.repeated: list[str] | None = None  #: the header, which is left out if it comes again
-        self.total: list[str] | None = None  #: the row of totals, which is left out
+        self.drops_totals = False  #: whether rows that say Total are left out
+        self.has_header = True  #: if not, a first line of only separators is a row
         self._left_out = 0  # the number of rows that are left out
+        self._empty = 0  # the number of rows that have only separators
 
         with opened_text(path, encoding) as file:
             for _ in islice(file, skip):
@@ -191,16 +196,17 @@ class CsvFile:
         first = "".join(self._sample[:1])
         return blank in first and first.count(blank) == first.count(self.separator)
 
-    def skip_title(self, is_header: IsHeader) -> list[str]:
+    def skip_title(self, columns: list[Column]) -> list[str]:
         """Leave out the lines above a header, before anything else is read; return a note on it."""
         separators = self._given or _SEPARATORS
-        count, separator = find_title(self._sample, separators, self._quoting, is_header)
+        count, separator = find_title(self._sample, separators, self._quoting, columns)
         if not count:
             return []
         self._given = separator
         self._skipped += count
         del self._sample[:count]
-        return [f"the table begins in line {self._skipped + 1}; the lines above it are left out"]
+        note = f"the table begins in line {self._skipped + 1}; the lines above it are left out"
+        return [f"{note}, unless you use --header or --no-header"]
 
     def _refuse_other_kinds(self, sample: str, separator: str | None) -> None:
         # With a separator that it lacks, each line is one value: JSON Lines can be loaded so.
@@ -211,9 +217,21 @@ class CsvFile:
             raise click.ClickException(f"{self.path} is an SQL script; give it a name *.sql")
 
     def notes(self) -> list[str]:
-        """Return a note on the rows that are left out, after all were read."""
-        what = f"{self._left_out} of the lines have no values, the totals or the header again"
-        return [f"{what}, and are left out"] if self._left_out else []
+        """Return notes on the rows that are left out or empty, after all were read."""
+        notes = []
+        if self._left_out:
+            rows = islice(self._all_rows(), 1, None)
+            found = (row for row in rows if self._is_left_out(row.values))
+            for line, values in islice(found, min(self._left_out, _MAX_NOTES)):
+                is_header = values == self.repeated
+                what, option = ("header", "--header") if is_header else ("total", "--no-totals")
+                notes.append(f"line {line} is left out as a {what}; to keep it, use {option}")
+        if self._left_out > _MAX_NOTES:
+            notes.append(f"{self._left_out - _MAX_NOTES} more such lines are left out")
+        if self._empty:
+            line = next(row.line for row in self._all_rows() if not any(row.values))
+            notes.append(f"{self._empty} of the stored rows have no values, first in line {line}")
+        return notes
 
     def doubt_of_quotes(self) -> str | None:
         """Say where quotation marks may belong to the values, after all was read."""
@@ -266,7 +284,7 @@ class CsvFile:
             reader = self._reader(lines)
             width = 0
             rows = [[""]]
-            left_out = 0
+            left_out = empty = 0
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
                 is_valid = True
@@ -285,7 +303,7 @@ class CsvFile:
                 cleaned = rows
                 is_first = not width
                 if not width or set(map(len, rows)) != {width}:
-                    cleaned = [row for row in rows if row and not _is_blank(row, width)]
+                    cleaned = [row for row in rows if self._is_row(row, width)]
                     width = width or len(next(iter(cleaned), ()))
                     cleaned = [self._fit_width(row, width) for row in cleaned]
                     is_valid = is_valid and all(len(row) == width for row in cleaned)
@@ -298,20 +316,24 @@ class CsvFile:
                     self._merged = next(filter(self._looks_merged, cleaned), None)
                 if self._kept is not None:
                     cleaned = [row[: self._kept] for row in cleaned]
-                has_other = self.repeated in cleaned or self.total in cleaned
-                if has_other or not all(map(str.strip, map("".join, cleaned))):
+                if self.drops_totals or self.repeated in cleaned:
                     head = cleaned[:is_first]
                     rest = [row for row in cleaned[is_first:] if not self._is_left_out(row)]
                     left_out += len(cleaned) - len(head) - len(rest)
                     cleaned = head + rest
                 if cleaned:
+                    empty += cleaned.count([""] * len(cleaned[0])) if width > 1 else 0
                     yield cleaned
-            self._left_out = left_out
+            self._left_out, self._empty = left_out, empty
+
+    def _is_row(self, values: list[str], width: int) -> bool:
+        """Whether a line belongs to the table. `width`: of the first line, or 0 up to that."""
+        is_above = not width and self.has_header
+        return bool(values) and not _is_blank(values, width, is_above=is_above)
 
     def _is_left_out(self, values: list[str]) -> bool:
-        """Whether a row repeats the header, has the totals, or has only separators."""
-        is_empty = len(values) > 1 and not "".join(values).strip()
-        return is_empty or values in (self.repeated, self.total)
+        """Whether a row repeats the header, or has totals."""
+        return values == self.repeated or (self.drops_totals and has_label(values))
 
     def _fit_width(self, values: list[str], width: int) -> list[str]:
         """Leave out empty values that the first line lacks, as some banks write; or pad a row."""
@@ -343,6 +365,11 @@ class CsvFile:
 
     def numbered_rows(self) -> Iterator[Row]:
         """Yield all rows, as `rows` does, with the numbers of their lines. This is slower."""
+        rows = self._all_rows()
+        yield from islice(rows, 1)
+        yield from (row for row in rows if not self._is_left_out(row.values))
+
+    def _all_rows(self) -> Iterator[Row]:
         with opened_text(self.path, self._encoding) as file:
             reader = self._reader(islice(file, self._skipped, None))
             width = 0
@@ -350,7 +377,7 @@ class CsvFile:
             first = 0
             with self._with_line_number(lambda: begin):
                 for values in reader:
-                    if values and not _is_blank(values, width):
+                    if self._is_row(values, width):
                         if not width:
                             width = len(values)
                             first = begin
@@ -359,9 +386,7 @@ class CsvFile:
                             raise csv.Error(_wrong_width(row, width, first))
                         if "\0" in "".join(values):
                             raise csv.Error("a value contains a NUL character")
-                        kept = row.values[: self._kept]
-                        if begin == first or not self._is_left_out(kept):
-                            yield Row(begin, kept)
+                        yield Row(begin, row.values[: self._kept])
                     begin = self._skipped + reader.line_num + 1
 
     @contextmanager
@@ -428,7 +453,7 @@ def _widths(lines: Iterable[str], separator: str, quoting: Any) -> list[int]:
         reader = csv.reader(
             lines, delimiter=separator, skipinitialspace=True, strict=True, quoting=quoting
         )
-        rows = (row for row in reader if row and not _is_blank(row, 0))
+        rows = (row for row in reader if row and not _is_blank(row, 0, is_above=True))
         widths.extend(map(len, islice(rows, _SAMPLE_ROWS)))
     return widths
 
@@ -445,6 +470,6 @@ def _is_uniform(widths: list[int]) -> bool:
     return len(set(widths)) == 1
 
 
-def _is_blank(values: list[str], width: int) -> bool:
+def _is_blank(values: list[str], width: int, *, is_above: bool) -> bool:
     """Whether a line has only blanks, or no value above the table. One column may have blanks."""
-    return (len(values) == 1 != width or not width) and not "".join(values).strip()
+    return (len(values) == 1 != width or is_above) and not "".join(values).strip()

@@ -31,12 +31,21 @@ _DIGITS = {
 }
 _NO_DIGITS = re.compile("[^0-9]").sub
 #: Groups that keys and network addresses have too: `552 100 554`, `192.168.100.101`.
-_LIKE_KEY = re.compile(r"[0-9]+(?:(?: [0-9]{3})+|(?:\.[0-9]{3}){3,})").fullmatch
+_LIKE_KEY = re.compile(
+    r"[0-9]{3} [0-9]{3}|[0-9]{2,}(?: [0-9]{3}){2,}|[0-9]+(?:[ .][0-9]{3}){3,}"
+).fullmatch
+#: Numbers in a list or a point: `1,2`, `255,255,255`, `(1,2)`. None has a leading zero.
+_LIST = re.compile(r"\(?-?(?:0|[1-9][0-9]*)(?:,(?:0|[1-9][0-9]*))+\)?").fullmatch
+_CENTS = re.compile("-?[0-9]+,[0-9]{2}").fullmatch
+#: A dash for no cents, as in `12.-`, and for an amount of zero, as in `$ -`.
+_NO_CENTS = re.compile(r"(?<=[0-9][.,])--?").sub
+_NOTHING = re.compile(rf"(?:{CURRENCY})\s*-|-\s*(?:{CURRENCY})").fullmatch
 _MAX_LENGTH = 400
 # These search the plain numbers among all values at once; a NUL stands around each value.
 _EITHER = r"-?[1-9][0-9]{0,2}\.[0-9]{3}"
 _PLAIN_EITHER = re.compile(rf"\0({_EITHER})\0").search
 _PLAIN_POINT = re.compile(rf"\0(?!{_EITHER}\0)(-?[0-9]*\.[0-9]+)\0").search
+_PLAIN_COORDINATE = re.compile(r"\0(-?[0-9]{1,3}\.[0-9]{4,})\0").search
 _PLAIN = re.compile(r"\0(-?[0-9]+)\0").search
 
 
@@ -50,6 +59,10 @@ class Trait(Enum):
     NUMBER = auto()  #: it has decimals, a currency or a minus, so it is not a key
     WHOLE = auto()  #: 12
     LIKE_KEY = auto()  #: 552 100 554
+    LIKE_LIST = auto()  #: 1,2 or 101,102,103
+    CENTS = auto()  #: 12,50, which may be a list too
+    NO_LIST = auto()  #: 3,05 or 1,234.5
+    COORDINATE = auto()  #: 52.5201
     ODD_SIGN = auto()  #: +49, (1), 5-
     REWRITTEN = auto()  #: SQLite does not read it as it is written
     WORDS = auto()  #: it is not a number
@@ -65,7 +78,12 @@ class Written(NamedTuple):
 
 def parse(value: str) -> Written | None:
     """Return the parts of a number such as `(1.234,50 EUR)`, or None for another text."""
-    match = _WRITTEN(value.strip().translate(_TO_ASCII)) if len(value) < _MAX_LENGTH else None
+    if len(value) >= _MAX_LENGTH:
+        return None
+    text = value.strip().translate(_TO_ASCII)
+    if "-" in text:
+        text = text.replace("-", "0") if _NOTHING(text) else _NO_CENTS("00", text)
+    match = _WRITTEN(text)
     if match is None:
         return None
     first, before, second, digits, exponent, third, after, fourth = match.groups("")
@@ -123,8 +141,9 @@ class Spelling:
 
         text = "\0".join(("", *values, ""))
         for search, traits in (
-            (_PLAIN_POINT, (Trait.POINT, Trait.NUMBER)),
-            (_PLAIN_EITHER, (Trait.EITHER_POINT, Trait.NUMBER)),
+            (_PLAIN_POINT, (Trait.POINT, Trait.NUMBER, Trait.NO_LIST)),
+            (_PLAIN_COORDINATE, (Trait.COORDINATE,)),
+            (_PLAIN_EITHER, (Trait.EITHER_POINT, Trait.NUMBER, Trait.NO_LIST)),
             (_PLAIN, (Trait.WHOLE,)),
         ):
             if traits[0] not in self.first and (match := search(text)):
@@ -150,6 +169,9 @@ class Spelling:
             traits.append(Trait.REWRITTEN)
         if written.currency:
             self.currencies.setdefault(written.currency, value)
+        if Trait.NO_LIST not in self.first:
+            like = Trait.CENTS if _CENTS(value) else Trait.LIKE_LIST
+            traits.append(like if _LIST(value) else Trait.NO_LIST)
 
         readings = written.readings
         if len(readings) == 1:
@@ -164,7 +186,21 @@ class Spelling:
         first = self.first
         if self.is_declared or Trait.WORDS in first:
             return self.is_declared
-        return Trait.NUMBER in first or (Trait.WHOLE in first and Trait.ODD_SIGN not in first)
+        return Trait.NUMBER in first or (Trait.WHOLE in first and not self.odd)
+
+    @property
+    def odd(self) -> str | None:
+        """A value such as (15) or 552 100 554, which a whole number beside it does not explain."""
+        return self.first.get(Trait.ODD_SIGN) or self.first.get(Trait.LIKE_KEY)
+
+    @property
+    def possible_list(self) -> str | None:
+        """A value such as 1,2, if all values may be lists, and not all have two decimals."""
+        first = self.first
+        if self.is_declared or Trait.NO_LIST in first:
+            return None
+        cents = first.get(Trait.CENTS) if Trait.WHOLE in first else None
+        return first.get(Trait.LIKE_LIST) or cents
 
     @property
     def decimal_signs(self) -> set[str]:

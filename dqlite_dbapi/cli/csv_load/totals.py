@@ -1,47 +1,80 @@
-"""Recognises the row of totals that a spreadsheet has below its table."""
+"""Recognises the rows of totals that a spreadsheet has below its table."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
+from typing import NamedTuple
 
+from dqlite_dbapi.cli.csv_load.inference import is_missing
 from dqlite_dbapi.cli.csv_load.spelling import parse
 
 _LABEL = re.compile(
-    r"\s*(?:grand )?(?:total[es]?|totaal|sum|summe|somme|suma|gesamt\w*)\s*:?\s*", re.IGNORECASE
+    r"\s*(?:(?:sub-?|\w+ )?total(?:[es]| result| amount)?|totaal|sum|(?:zwischen)?summe|somme|suma"
+    r"|gesamt\w*)\s*:?\s*",
+    re.IGNORECASE,
 ).fullmatch
 _MIN_ROWS = 2  #: with one row, each copy of it would be its total
 _ROUNDING = Decimal("0.005")  #: of each amount, which a spreadsheet adds with all its digits
 
 
-def is_total(last: Sequence[str], rows: Iterable[Sequence[str]]) -> bool:
-    """Whether the last of `rows` says Total, and has the sum of the numbers above it."""
-    if not any(map(_LABEL, last)):
-        return False
+class Total(NamedTuple):
+    """A row that says Total, and has a sum. `is_certain`: it has nothing else, and is alone."""
 
-    totals = {
-        (at, sign): _number(text, sign)
-        for at, text in enumerate(last)
-        for sign in ".,"
-        if _number(text, sign)
+    line: int
+    is_certain: bool
+
+
+def has_label(values: Sequence[str]) -> bool:
+    """Whether a row says Total, Sum or the like."""
+    return any(map(_LABEL, values))
+
+
+def find_total(
+    tail: Sequence[Sequence[str]], rows: Iterable[tuple[int, Sequence[str]]]
+) -> Total | None:
+    """Judge the last row with numbers. `rows`: all, with their lines; `tail`: the last of them."""
+    last = next((row for row in reversed(tail) if any(map(parse, row))), ())
+    if not has_label(last):
+        return None
+
+    keys = [(at, sign) for at, text in enumerate(last) if parse(text) for sign in ".,"]
+    sums = {is_labelled: dict.fromkeys(keys, Decimal(0)) for is_labelled in (False, True)}
+    counts = dict.fromkeys(sums, 0)
+    line = 0
+    for number, row in rows:
+        is_labelled = has_label(row)
+        counts[is_labelled] += any(row)
+        line = number if row == last else line
+        for at, sign in keys:
+            sums[is_labelled][at, sign] += _number(row[at], sign) or 0
+
+    # Other rows with a label may be subtotals or data, so the sum may lack or include them.
+    added = {
+        at
+        for (at, sign), plain in sums[False].items()
+        if (total := _number(last[at], sign)) is not None
+        for found in (plain, plain + sums[True][at, sign] - total)
+        if _is_near(total, found, counts[False])
     }
-    sums = dict.fromkeys(totals, Decimal(0))
-    count = 0
-    for row in rows:
-        count += 1
-        for at, sign in sums:
-            sums[at, sign] += _number(row[at], sign)
-
-    # Each sum includes the total itself.
-    return count > _MIN_ROWS and any(
-        abs(sums[key] - 2 * total) <= (count * _ROUNDING if total != int(total) else 0)
-        for key, total in totals.items()
-    )
+    label = next(at for at, text in enumerate(last) if _LABEL(text))
+    others = {at for at, text in enumerate(last) if not is_missing(text)} - added - {label}
+    # A row that begins with a key is data, even if that is the 3 below 1 and 2.
+    has_key = min(others, default=label) < label or str(sum(counts.values())) in last[:label]
+    has_sum = any(_number(last[at], sign) for at, sign in keys if at in added)
+    if has_key or not has_sum or counts[False] < _MIN_ROWS:
+        return None
+    return Total(line, is_certain=not others and counts[True] == 1 and min(added) > label)
 
 
-def _number(text: str, decimal_sign: str) -> Decimal:
-    """Return the number that a text has with this decimal sign, or else 0."""
+def _is_near(total: Decimal, found: Decimal, count: int) -> bool:
+    rounding = min(count * _ROUNDING, abs(total) / 100) if "." in str(total) else 0
+    return abs(found - total) <= rounding
+
+
+def _number(text: str, decimal_sign: str) -> Decimal | None:
+    """Return the number that a text has with this decimal sign, if it has no exponent."""
     written = parse(text)
-    literal = written.readings.get(decimal_sign, "0") if written else "0"
-    return Decimal(0 if "e" in literal.lower() else literal)
+    literal = written and written.readings.get(decimal_sign)
+    return Decimal(literal) if literal and "e" not in literal.lower() else None

@@ -108,7 +108,14 @@ NOON = "2026-03-14 12:30:00.000000"
         ("1.234,50|15,75", "NUMERIC", [1234.5, 15.75]),
         ("1.234,50|15,75-|2.000|7", None, [1234.5, -15.75, 2000, 7]),
         ("1,234.50|(15.75)|2,000", None, [1234.5, -15.75, 2000]),
-        ("1,234,567|12,34,567|5", None, [1234567, 1234567, 5]),
+        ("1,234,067|12,34,567|5", None, [1234067, 1234567, 5]),
+        ("12,50|3,75", None, [12.5, 3.75]),
+        ("12.-|1'200.50|-3.--", None, [12, 1200.5, -3]),
+        ("12,-|1.200,- EUR", None, [12, 1200]),
+        (" $ 1,200.00 | $ -   ", None, [1200, 0]),
+        ("1 234|12 500", None, [1234, 12500]),
+        ("2461113.5", "DATETIME", [2461113.5]),
+        ("2026-03-14 12:30|2026-03-14 9:30", "DATETIME", [NOON, NOON.replace("12", "09")]),
         ("3.677.472|126.949", None, [3677472, 126949]),
         ("1'234.50|\N{MINUS SIGN}9.99|+1.5", None, [1234.5, -9.99, 1.5]),
         ("1 234,5|2\u202f000|1,5E+03", None, [1234.5, 2000, 1500]),
@@ -161,6 +168,10 @@ def test_clear_spelling_is_stored_with_its_meaning(load, url, values, declared, 
         ("14.03.2026|01/02/2026", None),
         ("3.1|3.10|007|1,5|NA", "TEXT"),
         ("$3.50|NA", "STRING"),
+        ("(1,2)|(3,4)", "POINT"),
+        ("01:30:00|1 day", "INTERVAL"),
+        ("paid", "ENUM"),
+        ("[1,5)", "INT4RANGE"),
         ("2026-03-14|2026-03-14T09:30Z|2026-03-14 09:30:00.5", "DATETIME"),
     ],
 )
@@ -175,6 +186,15 @@ def test_text_is_stored_as_it_is_written(load, url, values, declared):
         ("5|1,234", None, "--decimal-point", [5, 1234]),
         ("5|1,234", "REAL", "--decimal-comma", [5, 1.234]),
         ("5|1.234", "INTEGER", "--decimal-comma", [5, 1234]),
+        ("$990|$15.000", None, "--decimal-comma", [990, 15000]),
+        ("9 EUR|1.250 EUR", "NUMERIC", "--decimal-point", [9, 1.25]),
+        ("5|1,2", None, "--decimal-comma", [5, 1.2]),
+        ("7|10,25|3,10", None, "--type a=TEXT", ["7", "10,25", "3,10"]),
+        ("|(1,2)", None, "--type a=TEXT", ["", "(1,2)"]),
+        ("5|255,255,255", None, "--decimal-point", [5, 255255255]),
+        ("0|255.255.255.255", None, "--type a=TEXT", ["0", "255.255.255.255"]),
+        ("0|552 100 554", None, "--type a=NUMERIC", [0, 552100554]),
+        ("1|paid", "UNSIGNED BIGINT(20)", "--null=paid", [1, None]),
         ("3.9|3.10", None, "--type a=TEXT", ["3.9", "3.10"]),
         ("3.9|3.10", None, "--type a=REAL", [3.9, 3.1]),
         ("20|(15)", None, "--type a=NUMERIC", [20, -15]),
@@ -214,21 +234,44 @@ def test_ambiguous_value_is_refused_with_its_line_and_the_option_that_decides(
 @pytest.mark.parametrize(
     ("text", "meant"),
     [
-        ("b;a\n1,5;1.234\n", 1234),
-        ("b;a\n1.5;1.234\n", 1.234),
-        ('b,a\n1.5,"1,234"\n', 1234),
+        ("b;a\n1,5;1.234\n2;950\n", 1234),
+        ("b;a\n1,5;1.234 EUR\n", 1234),
+        ('b,a\n1.5,"1,034"\n', 1034),
+        ("b;a\n1,5;13.405\n", None),
+        ("b;a\n1.1;1.234\n", None),
+        ("b;a\n1.1;1,034\n", None),
         ("b;a\n1;1.234\n", None),
         ("b;c;a\n1,5;1.5;1.234\n", None),
         ('b,a\n"1,5",1.234\n', None),
         ('b,a\n1.5,"1,2"\n', None),
+        ('b,a\n1.5,"101,102"\n', None),
     ],
 )
 def test_other_columns_decide_the_decimal_sign_if_they_agree(load, url, text, meant):
     if meant is None:
-        assert "--decimal-comma" in load(text, status=exit_status.FAILED)
+        assert "use --decimal-" in load(text, status=exit_status.FAILED)
     else:
         load(text)
-        assert stored(url) == [meant]
+        assert stored(url)[0] == meant
+
+
+@pytest.mark.parametrize(
+    ("values", "option"),
+    [
+        ("1.234|12.50", "--decimal-comma"),
+        ("1,234|1,5", "--decimal-point"),
+        ("5|1,2", "--decimal-point"),
+    ],
+)
+def test_value_that_contradicts_the_given_decimal_sign_is_refused(load, values, option):
+    assert "in line 3" in load(table_of(values), option, status=exit_status.FAILED)
+
+
+def test_date_order_is_taken_from_the_option_or_from_other_columns(load, url):
+    load("a,b\n01/02/2026,14/02/2026\n", columns="a DATE, b DATE")
+    assert stored(url) == ["2026-02-01"]
+    load("a\n03.04.2026\n", "--date-order", "mdy", columns="a DATE")
+    assert stored(url) == ["2026-03-04"]
 
 
 def test_value_late_in_the_file_decides_for_its_whole_column(load, url):
@@ -359,6 +402,12 @@ def test_headers_match_columns_despite_case_blanks_and_underscores(load, url):
         ("# made on Monday, by Ann\nname,town\nBo,Rome\n", None, "--skip 1", 1),
         ("Sales, first quarter\nname,pieces\nBo,1\nCy,2\n", None, "--skip 1", 2),
         ("Ann,ann@mail.example\nBo,bo@mail.example\n", None, "--no-header", 2),
+        ("rent,2000\nfood,350\n", None, "--no-header", 2),
+        ("Ann,1915,1990\nBo,1922,2001\n", None, "--no-header", 2),
+        ("city,\nAl,unknown\nBo,5\nCy,7\n", None, "--header --null unknown", 3),
+        ("Al,,\n\nBo,30,Rome\n", "name TEXT, age INT, city TEXT", "--no-header", 2),
+        ("name,city\nAl,Rome\n\nname,x,y\na,1,2\nb,3,4\n", None, "--skip 3", 2),
+        ("en,de\nhouse,Haus\nen,de\n", "en TEXT, de TEXT", "--header", 2),
         ("name,1,2\nBo,5,3\n", None, "--header", 1),
         ("name,town\nBo,Rome\nname,town\nCy,Lund\n", None, "--header", 3),
     ],
@@ -377,25 +426,65 @@ def test_line_that_may_be_header_or_data_is_refused(load, url, text, columns, op
         "Prices, of May;\n;\nname;price\nAnn;3\nBo;4\n",
         "# exported\n# on Monday\nname,price\nAnn,3\nBo,4\n",
         "Account;DE89\n\nname;price;\nAnn;3;\nBo;4;\n",
-        ",\nname,price\nAnn,3\n,\nBo,4\n , \n",
+        ",\nname,price\nAnn,3\nBo,4\n",
         "name,price\nAnn,3\nname,price\nBo,4\n",
         "name,price\nAnn,3\nBo,4\nTotal,7\n",
+        "name,price\nAnn,3\nBo,4\nTotal Result,7\n",
     ],
 )
-def test_titles_totals_empty_rows_and_repeated_headers_are_left_out(load, url, text, columns):
+def test_titles_totals_and_repeated_headers_are_left_out(load, url, text, columns):
     load(text, columns=columns)
     assert read(url, "SELECT name, price FROM t") == [("Ann", 3), ("Bo", 4)]
 
 
-@pytest.mark.parametrize("header", ["country,2019", "country,2026-03-14", "# of rooms,size"])
+def test_nothing_is_taken_for_a_title_below_the_skipped_lines(load, url):
+    load("a,b\nAl,\n,\nBo,30\n", "--skip", 1, columns="a TEXT, b INTEGER")
+    assert stored(url) == ["Al", "", "Bo"]
+
+
+@pytest.mark.parametrize("header", ["land,2019,2020", "land,x,2026-03-14", "# of rooms,size,x"])
 def test_header_may_have_values_that_are_unlike_their_columns(load, url, header):
-    assert load(f"{header}\nDE,5\n") == ""
-    assert read(url, "SELECT * FROM t") == [("DE", 5)]
+    assert load(f"{header}\nDE,5,6\n") == ""
+    assert read(url, "SELECT * FROM t") == [("DE", 5, 6)]
 
 
-def test_row_that_is_called_total_stays_unless_it_has_the_sum(load, url):
-    load("company,a\nShell,3\nBP,4\nTotal,5\n")
-    assert stored(url) == [3, 4, 5]
+@pytest.mark.parametrize(
+    "text",
+    [
+        "company,a\nShell,3\nBP,4\nTotal,5\n",
+        "id,a\n1,min\n2,max\n3,sum\n",
+        "id,company,a\n1,Shell,380.5\n2,BP,240.1\n3,Total,263.3\n",
+        "id,kind,a\n5,net,0\n6,tax,1\n7,total,1\n",
+    ],
+)
+def test_row_that_is_called_total_stays_if_it_has_a_key_or_no_sum(load, url, text):
+    assert load(text) == ""
+    assert len(stored(url)) == 3
+
+
+def test_total_is_named_and_can_be_kept(load, url):
+    text = "region,a\nN,10\nS,20\nTotal,30\nSource: us,\n"
+    assert "line 4 is left out as a total; to keep it, use --no-totals" in load(text)
+    assert stored(url) == [10, 20, None]
+    assert load(text, "--no-totals") == ""
+    assert stored(url) == [10, 20, 30, None]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "payee,a,price\nShell,1,20.10\nEsso,2,31.70\nTotal,3,44.35\n",
+        "payee,a,note\nShell,1,x\nEsso,2,y\nTotal,3,z\n",
+        "region,a\nN,1\nSubtotal,1\nE,2\nTotal,3\n",
+    ],
+)
+def test_row_that_may_be_a_total_is_refused(load, url, text):
+    lines = text.count("\n")
+    assert f"line {lines}: it may be a total" in load(text, status=exit_status.FAILED)
+    load(text, "--totals")
+    assert stored(url) == [1, 2]
+    load(text, "--no-totals")
+    assert len(stored(url)) == lines - 1
 
 
 def test_title_above_a_table_of_words_needs_an_empty_row(load, url):
