@@ -153,7 +153,11 @@ class Numbers(Values):
             self._notice(currencies[0][1], "amounts with a currency", hint, is_doubt=False)
 
         if value := self._first(Form.MISSING):
-            self._notice(value, "placeholders", "they are stored as NULL", is_doubt=False)
+            if self._is_new or self._declared:
+                self._notice(value, "placeholders", "they are stored as NULL", is_doubt=False)
+            else:  # a column without a type may mix numbers and texts
+                hint = f"if they stand for NULL, use {type_option(self.column, 'NUMERIC')}"
+                self._notice(value, "placeholders or texts", self._or_text(hint))
 
     def _check_declared(self) -> None:
         """Check for values that the column's type would store as text, or as other numbers."""
