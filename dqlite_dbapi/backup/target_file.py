@@ -9,11 +9,8 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
-
-from dqlite_dbapi.backup import schema_stubs
-from dqlite_dbapi.util.escaping import file_uri, get_logger
 
 _CHUNK = 1 << 20
 _HEADER_SIZE = 100
@@ -21,9 +18,6 @@ _HEADER_SIZE = 100
 _COUNTERS = (24, 92)
 _MARK = b"dqlt"
 _SIGNATURE = b"SQLite format 3\0"
-_VERSIONS = slice(18, 20)  #: both are 1, unless the file is in WAL mode
-
-_log = get_logger("dqlite_dbapi.snapshot")
 
 
 def checksum_file(path: Path) -> Path:
@@ -56,58 +50,47 @@ def mark(copy: Path) -> None:
 def check_replaceable(target: Path) -> None:
     """Raise FileExistsError if `target` has content, and is not an unchanged dump."""
     if has_content(target) and not _is_dump(target):
-        raise _not_a_dump(target)
+        reason = (
+            "this file is not a dump, or was changed since; name another file, or delete this one"
+        )
+        raise FileExistsError(errno.EEXIST, reason, str(target))
 
 
-def make_way(target: Path, copy: Path) -> None:
-    """Like `check_replaceable`, but accept a file that may be an earlier state of `copy`.
+def keep_owner(target: Path, copy: Path) -> None:
+    """If root replaces an account's dump in that account's folder, give `copy` to the account.
 
-    The functions of earlier releases have left neither a mark nor a checksum. Nothing proves that
-    such a file is a dump, so it is kept under another name.
+    Otherwise its next dump would fail. In a folder of others, anyone may have placed `target`.
     """
-    if not has_content(target) or _is_dump(target):
-        return
-
-    real = target.resolve()
-    kept = real.with_name(f"{real.name}.old")
-    if os.path.lexists(kept) or not _resembles(real, copy):
-        raise _not_a_dump(target)
-    real.rename(kept)
-    _log.warning("%s was not marked as a dump, so it is kept as %s", target, kept)
+    with suppress(FileNotFoundError, PermissionError):  # only root can give a file away
+        old = target.stat()
+        if old.st_uid == target.resolve().parent.stat().st_uid != copy.stat().st_uid:
+            os.chown(copy, old.st_uid, old.st_gid, follow_symlinks=False)
 
 
-def _header(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return file.read(_HEADER_SIZE)
+def remove_checksums(target: Path) -> None:
+    """Delete the checksum of a dump that has been replaced."""
+    for checksum in _checksum_files(target):
+        checksum.unlink(missing_ok=True)
+
+
+def _checksum_files(path: Path) -> set[Path]:
+    return {checksum_file(path), checksum_file(path.resolve())}
 
 
 def _is_dump(path: Path) -> bool:
     """Whether a file has the mark, or matches the checksum that `dqlite-py dump` has written."""
-    header = _header(path)
+    try:
+        with path.open("rb") as file:
+            header = file.read(_HEADER_SIZE)
+    except PermissionError:
+        reason = (
+            "this file belongs to another account, or is not readable, so it cannot be recognized"
+            " as a dump; change its owner or mode, delete it, or name another file"
+        )
+        raise FileExistsError(errno.EEXIST, reason, str(path)) from None
     if not header.startswith(_SIGNATURE):
         return False
     if all(header.startswith(_MARK, offset) for offset in _COUNTERS):
         return True
-    checksum = checksum_file(path)
-    return checksum.is_file() and digest(path).encode() in checksum.read_bytes()
-
-
-def _resembles(old: Path, new: Path) -> bool:
-    """Whether `old` is a SQLite file that is not in use, and has only tables that `new` has too."""
-    import sqlite3
-
-    def tables(path: Path) -> set[str]:
-        uri = f"{file_uri(path)}?immutable=1"
-        with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as database:
-            schema = schema_stubs.definitions(database)
-        return {each.name for each in schema if each.kind == "table"}
-
-    if _header(old)[_VERSIONS] == b"\1\1" and not has_content(Path(f"{old}-journal")):
-        with suppress(sqlite3.Error):
-            return tables(old) <= tables(new)
-    return False
-
-
-def _not_a_dump(target: Path) -> FileExistsError:
-    reason = "this file is not a dump, or was changed since; name another file, or delete this one"
-    return FileExistsError(errno.EEXIST, reason, str(target))
+    checksums = [each.read_bytes() for each in _checksum_files(path) if each.is_file()]
+    return bool(checksums) and digest(path).encode() in b"".join(checksums)
