@@ -337,7 +337,7 @@ def test_documented_steps_end_a_fork(tmp_path: Path) -> None:
         App(tmp_path / directory).close()
 
     commit("production", BOOK)
-    reader.run("cp -a production staging")
+    reader.run("cp -a production staging && rm staging/member.dqlite/member.last-archive")
     commit("staging", "UPDATE book SET title = 'Trial'")
     commit("production", "UPDATE book SET title = 'Persuasion'")
 
