@@ -104,7 +104,8 @@ def test_only_the_tunnels_read_and_write_sockets():
     call = r"(?<![\w.>])(uv_(try_)?write2?|uv_read_st\w+|send(to|msg|file)?|recv(from|msg)?)\([^)]"
     call += r"|\b(read|write)v?\([^,]*socket"
     users = {shown(each) for each in SOURCES if re.search(call, each.read_text(encoding="utf-8"))}
-    assert users == {"common/tunnels_io.c", "functions/calls.c"}  # that one talks to a child
+    without_peers = {"functions/calls.c", "server/local_accounts.c"}  # a child, and the kernel
+    assert users == {"common/tunnels_io.c", *without_peers}
 
 
 def test_headers_are_short():
