@@ -348,6 +348,7 @@ def test_attributes_behave_as_on_a_file(linked, tmp_path):
         with closing(connection):
             for name, value in steps:
                 setattr(connection, name, value)
+            connection.commit()  # a file begins as soon as `autocommit` is False; we begin later
             connection.execute("INSERT INTO t VALUES (1)")
             connection.rollback()
             stored = connection.execute("DELETE FROM t").rowcount
