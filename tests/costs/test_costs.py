@@ -98,7 +98,7 @@ COSTS = [
     Cost(orm.create_all, TABLES, requests=linear(2, plus=2), **ONE_COMMIT),
     Cost(orm.create_all_with_nothing_to_do, TABLES, requests=flat(1), **NO_COMMIT),
     Cost(orm.drop_all, TABLES, requests=linear(1, plus=6), **ONE_COMMIT),
-    Cost(orm.reflect, TABLES, requests=flat(13), received_bytes=linear(3000, plus=1000), **NO_COMMIT),
+    Cost(orm.reflect, TABLES, requests=flat(14), received_bytes=linear(3000, plus=1000), **NO_COMMIT),
     Cost(orm.reflect_one_table_of_many, TABLES, requests=flat(11), received_bytes=flat(3000)),
 
     # Alembic

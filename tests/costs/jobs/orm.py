@@ -168,11 +168,14 @@ def drop_all(site, tables):
 
 
 def reflect(site, tables):
-    engine = engine_with(site, models(tables))
+    declared = models(tables)
+    for table in declared.tables.values():
+        sa.Index(f"lower_{table.name}", sa.func.lower(table.c.name), sqlite_where=table.c.id > 0)
+    engine = engine_with(site, declared)
     metadata = sa.MetaData()
     with site.measured():
         metadata.reflect(engine)
-    assert len(metadata.tables) == tables
+    assert [len(table.indexes) for table in metadata.tables.values()] == [2] * tables
 
 
 def reflect_one_table_of_many(site, tables):
