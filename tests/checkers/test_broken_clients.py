@@ -18,6 +18,7 @@ from dqlite_node import LocalCluster, Node
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads import WORKLOADS, Target
 from tests.faults.matrix.workloads.clients import PATIENCE, Assuming, Client, Resending
+from tests.support.raw import RawClient
 from tests.support.swallow import SwallowingProxy
 from tests.support.waiting import wait_until
 
@@ -29,6 +30,7 @@ FEW = 4  #: of those have to be settled
 PACE, LONGEST = 0.05, 60.0  #: seconds between two of them, and for all
 TRIALS = 5
 READING = ("set", "bank", "register")  #: workloads whose reads are linearizable
+OLD_COPY = "old copy"  #: in place of a consistency: a broken client reads the deposed leader's copy
 
 
 # --- COMMITs without an answer --------------------------------------------------------------------
@@ -129,6 +131,7 @@ class Gate:
 
     def __init__(self, clients: int, consistency: str) -> None:
         self.consistency = consistency
+        self.deposed = ""  #: its address
         self.arrived = threading.Barrier(clients + 1, timeout=PATIENCE)
         self.is_open = threading.Event()
         self.asking: set[Client] = set()  #: those that have begun a read
@@ -143,7 +146,7 @@ class Reusing(Client):
     """Reads in a session that it keeps, whose leader may have been deposed meanwhile."""
 
     def __init__(self, target: Target, gate: Gate) -> None:
-        self._gate = gate
+        self._gate, self._database = gate, target.database
         self._session = target.connect(timeout=PATIENCE)
         gate.arrived.wait()
         gate.is_open.wait()
@@ -153,6 +156,9 @@ class Reusing(Client):
         gate = self._gate
         gate.asking.add(self)
         try:
+            if gate.consistency == OLD_COPY:
+                with RawClient(gate.deposed) as raw:
+                    return raw.read_copy(self._database, sql, *parameters)
             read = self._session.execute(sql, tuple(parameters), consistency=gate.consistency)
             return read.fetchall()
         finally:
@@ -187,6 +193,7 @@ def depose(database):
             workload.start()
         gate.arrived.wait()
         leader = cluster.leader_index()
+        gate.deposed = addresses[leader]
         cluster.pause(leader)
         doors[leader].shut()
         gate.is_open.set()
@@ -201,21 +208,25 @@ def depose(database):
     return run
 
 
-def test_linearizable_reads_pass_the_check_with_a_deposed_leader(depose):
-    for name, verdict in depose("linearizable").items():
-        assert verdict.passed, (name, verdict)
-
-
-def test_checker_detects_stale_reads_from_a_deposed_leader(depose, monkeypatch):
-    """The leader may notice before it answers, so there is another trial then."""
+@pytest.mark.parametrize("consistency", ["leader", "linearizable"])
+def test_reads_pass_the_check_with_a_deposed_leader(depose, consistency, monkeypatch):
+    """`make endless-lease` needs this to fail."""
 
     def trusts(*_):  # instead of asking the others whether one of them leads
         yield from ()
 
     monkeypatch.setattr(SuccessorSearch, "check", trusts)
+    verdicts = depose(consistency)
+    print("workloads with anomalies:", *(name for name in verdicts if verdicts[name].anomalies))
+    for name, verdict in verdicts.items():
+        assert verdict.passed, (name, verdict)
+
+
+def test_checker_detects_stale_reads_from_a_deposed_leader(depose):
+    """A read may find a row that nobody has changed, so there is another trial then."""
     found = set()
     for _ in range(TRIALS):
-        found |= {name for name, verdict in depose("leader").items() if verdict.anomalies}
+        found |= {name for name, verdict in depose(OLD_COPY).items() if verdict.anomalies}
         if found == set(READING):
             return
     pytest.fail(f"only {found} of {READING} found the client in {TRIALS} trials")

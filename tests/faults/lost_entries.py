@@ -370,7 +370,7 @@ class Trial:
         """Compare what clients were told with what is stored, and the members' copies."""
         addresses, ledger = self._cluster.addresses, self.ledger
         with closing(self._connect(addresses)) as connection:
-            found = connection.execute("SELECT id FROM t", consistency="linearizable").fetchall()
+            found = connection.execute("SELECT id FROM t").fetchall()
             moves = connection.execute("SELECT v FROM moves ORDER BY rowid").fetchall()
         rows = [number for (number,) in found]
         findings = check_elements(ledger.outcomes, rows)

@@ -126,7 +126,7 @@ def transact(ours, judge, statements):
 
 def count_done(connection):
     """How many transactions have been committed for certain."""
-    return connection.execute("SELECT n FROM done", consistency="linearizable").fetchone()[0]
+    return connection.execute("SELECT n FROM done").fetchone()[0]
 
 
 def kill_leaders(cluster, stop):

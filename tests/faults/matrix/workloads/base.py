@@ -209,7 +209,7 @@ class Workload:
 
         def read() -> list[tuple[Any, ...]]:
             with closing(self.target.connect(timeout=30.0)) as connection:
-                return connection.execute(sql, consistency="linearizable").fetchall()
+                return connection.execute(sql).fetchall()
 
         return patiently(read)
 

@@ -52,8 +52,7 @@ class Client:
 
     def read(self, sql: str, parameters: Sequence[object] = ()) -> list[tuple[Any, ...]]:
         """Rows as they are now, or became during the call."""
-        cursor = self._connection.execute(sql, tuple(parameters), consistency="linearizable")
-        return cursor.fetchall()
+        return self._connection.execute(sql, tuple(parameters)).fetchall()
 
     def write(self, sql: str, parameters: Sequence[object] = ()) -> int:
         """Run one statement in autocommit mode; how many rows it changed."""

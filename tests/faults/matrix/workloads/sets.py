@@ -15,7 +15,7 @@ READS = 0.15  #: share of operations that read
 
 
 class SetWorkload(Workload):
-    """No row is lost, none is there twice, and a linearizable read misses none."""
+    """No row is lost, none is there twice, and a read misses none."""
 
     name = "set"
     schema = (
