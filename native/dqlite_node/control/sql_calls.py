@@ -114,9 +114,9 @@ class SqlCalls:
         Args:
             sql: The statement.
             params: The values for its placeholders, as a sequence or a mapping.
-            consistency: `leader` (or `strong`) reads at the leader. `linearizable` also lets a
-                majority confirm that it still leads. `stale` reads this member's own copy if
-                that is recent enough, and otherwise at the leader.
+            consistency: `leader` (or `strong`) reads at the leader, and sees all earlier commits.
+                `linearizable` lets a majority confirm the leader, and so trusts no clock. `stale`
+                reads this member's own copy if that is recent enough, and otherwise at the leader.
             staleness: The maximum age, in seconds, of the copy that `stale` reads.
 
         Returns:
