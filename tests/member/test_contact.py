@@ -21,8 +21,6 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-REQUEST_VOTE_RESULT = 4
-
 
 @pytest.fixture
 def three():
@@ -36,7 +34,7 @@ def accept_keep_alive(listener):
         while True:
             stream = stack.enter_context(raft.accept_leader(listener))
             kind, _, term, is_granted = struct.unpack("<4Q", stream.read(32))
-            if kind == REQUEST_VOTE_RESULT and term == 0:
+            if kind == raft.REQUEST_VOTE_RESULT and term == 0:
                 assert not is_granted
                 return
 

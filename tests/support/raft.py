@@ -14,7 +14,10 @@ from dqlite_dbapi.wire.requests import HANDSHAKE, HEADER
 CONNECT = 11  #: the request after which a connection carries Raft's messages
 APPEND_ENTRIES = 1
 APPEND_ENTRIES_RESULT = 2
+REQUEST_VOTE = 3
+REQUEST_VOTE_RESULT = 4
 APPEND_DELTA = 0x4003
+LEAST_PROBE = 2**62  #: an AppendEntries with a previous index from here on is a probe
 #: Of a member that knows neither a leader nor other members.
 _EMPTY_ANSWERS = {
     Request.LEADER: HEADER.pack(2, Response.SERVER, 0, 0) + bytes(16),
@@ -65,6 +68,15 @@ def accept_leader(listener: socket.socket) -> BinaryIO:
                 if kind not in _EMPTY_ANSWERS:
                     break
                 connection.sendall(_EMPTY_ANSWERS[kind])
+
+
+def read_words(stream: BinaryIO, kind: int) -> tuple[int, ...]:
+    """Return the header of the next message of this kind; no message may have entries."""
+    while True:
+        found, size = struct.unpack("<2Q", stream.read(16))
+        header = struct.unpack(f"<{size // 8}Q", stream.read(size))
+        if found == kind:
+            return header
 
 
 def read_append_entries(stream: BinaryIO) -> AppendEntries:

@@ -7,12 +7,12 @@
 
 #include <stdlib.h>
 
-enum { MAX_QUEUED = 4096 }; /* messages for one member */
+enum { MAX_QUEUED = 4096 }; /* messages for one link */
 
 /* It exists while it has messages. */
 struct send_queue {
 	struct send_queue *next;
-	raft_id member;
+	raft_id link;
 	unsigned length;
 };
 
@@ -26,26 +26,26 @@ struct queued_message {
 static struct send_queue *queues;
 static __typeof__(((struct raft_io *)NULL)->send) send_unlimited;
 
-static struct send_queue **place_of_queue(raft_id member)
+static struct send_queue **place_of_queue(raft_id link)
 {
 	struct send_queue **place = &queues;
-	while (*place != NULL && (*place)->member != member) {
+	while (*place != NULL && (*place)->link != link) {
 		place = &(*place)->next;
 	}
 	return place;
 }
 
-/* Return NULL if the member's queue is full, or without memory. */
-static struct queued_message *enqueue(raft_id member)
+/* Return NULL if the link's queue is full, or without memory. */
+static struct queued_message *enqueue(raft_id link)
 {
-	struct send_queue **place = place_of_queue(member);
+	struct send_queue **place = place_of_queue(link);
 	struct queued_message *queued = *place != NULL && (*place)->length >= MAX_QUEUED ? NULL : malloc(sizeof *queued);
 	if (queued == NULL || (*place == NULL && (*place = calloc(1, sizeof **place)) == NULL)) {
 		free(queued);
 		return NULL;
 	}
 	queued->queue = *place;
-	queued->queue->member = member;
+	queued->queue->link = link;
 	queued->queue->length++;
 	return queued;
 }
@@ -54,7 +54,7 @@ static void dequeue(struct queued_message *queued)
 {
 	struct send_queue *queue = queued->queue;
 	if (--queue->length == 0) {
-		*place_of_queue(queue->member) = queue->next;
+		*place_of_queue(queue->link) = queue->next;
 		free(queue);
 	}
 	free(queued);
@@ -65,6 +65,7 @@ static void after_sending(struct raft_io_send *send, int status)
 	struct queued_message *queued = CONTAINER_OF(send, struct queued_message, send);
 	struct raft_io_send *request = queued->request;
 	raft_io_send_cb done = queued->done;
+	note_delivery(queued->queue->link, status == 0);
 	dequeue(queued);
 	if (done != NULL) {
 		done(request, status);

@@ -2,6 +2,8 @@
  *
  * A request that waits takes no thread and no snapshot. Its own timer answers it, also after a change: an answer that cannot be sent
  * closes the connection, which must not happen while an entry is applied. Everything runs in the thread of the event loop.
+ *
+ * A deposed leader sees no changes. So an answer needs the lease, or else the read index, unless a commit has just caused it.
  */
 #include "common/wire.h"
 #include "engine.h"
@@ -18,6 +20,8 @@ struct change_wait {
 	struct connection *connection;
 	struct handle *request;
 	handle_cb respond;
+	struct read_wait majority;
+	enum { UNCONFIRMED, CONFIRMING, CONFIRMED } leadership;
 };
 
 /* Whether the connection can learn of changes; else the reason is in `out`. */
@@ -51,9 +55,17 @@ static int write_version(struct buffer *out, struct table_version found)
 	return RESULT;
 }
 
+static void stop_confirming(struct change_wait *wait)
+{
+	if (wait->leadership == CONFIRMING) {
+		end_read_wait(&wait->majority);
+	}
+}
+
 /* Send what is in the request's buffer. That may close the connection, so it comes last. */
 static void finish(struct change_wait *wait, int type)
 {
+	stop_confirming(wait);
 	end_watch(&wait->watch);
 	raft_timer_stop(member_raft(), &wait->timer);
 	wait->connection->change_wait = NULL;
@@ -61,11 +73,31 @@ static void finish(struct change_wait *wait, int type)
 	free(wait);
 }
 
+static void send_version(struct change_wait *wait)
+{
+	struct buffer *out = wait->request->buffer;
+	finish(wait, can_watch(wait->connection, out) ? write_version(out, version_for(wait)) : FAILURE);
+}
+
+/* Without a confirmation this member does not lead, for which can_watch() refuses. */
+static void after_majority(struct read_wait *majority, bool is_confirmed)
+{
+	(void)is_confirmed;
+	struct change_wait *wait = CONTAINER_OF(majority, struct change_wait, majority);
+	wait->leadership = CONFIRMED;
+	send_version(wait);
+}
+
 static void answer(struct raft_timer *timer)
 {
 	struct change_wait *wait = CONTAINER_OF(timer, struct change_wait, timer);
-	struct buffer *out = wait->request->buffer;
-	finish(wait, can_watch(wait->connection, out) ? write_version(out, version_for(wait)) : FAILURE);
+	if (wait->leadership == CONFIRMED || has_lease()) {
+		send_version(wait);
+		return;
+	}
+	wait->leadership = CONFIRMING;
+	wait->majority = (struct read_wait){ .done = after_majority, .takes_lease = true };
+	begin_read_wait(&wait->majority);
 }
 
 /* A member that steps down or stops has no timers, but closes all connections. */
@@ -79,7 +111,10 @@ static void answer_after(struct change_wait *wait, unsigned long long ms)
 
 static void on_change(struct watch *watch)
 {
-	answer_after(CONTAINER_OF(watch, struct change_wait, watch), 0);
+	struct change_wait *wait = CONTAINER_OF(watch, struct change_wait, watch);
+	stop_confirming(wait);
+	wait->leadership = CONFIRMED;
+	answer_after(wait, 0);
 }
 
 int handle_wait(struct gateway *g, struct handle *request, struct buffer *out, handle_cb respond)
@@ -100,7 +135,10 @@ int handle_wait(struct gateway *g, struct handle *request, struct buffer *out, h
 	struct change_wait wait = { { tables, .changed = on_change }, after, .connection = c, .request = request, .respond = respond };
 	if (!can_watch(c, out)) {
 		respond(request, 0, FAILURE, 0);
-	} else if (ms == 0 || version_for(&wait).version != after) {
+		return 0;
+	}
+	ms = version_for(&wait).version != after ? 0 : ms;
+	if (ms == 0 && has_lease()) {
 		respond(request, 0, (uint8_t)write_version(out, version_for(&wait)), 0);
 	} else if ((c->change_wait = malloc(sizeof *c->change_wait)) == NULL) {
 		respond(request, 0, (uint8_t)write_failure(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM)), 0);

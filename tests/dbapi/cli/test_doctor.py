@@ -10,7 +10,9 @@ import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node import engine_version
 from dqlite_node.data.directory.contents import quarantine
+from tests.support.plain import beside_plain
 from tests.support.statistics import ORDERS, add_rows
+from tests.support.waiting import wait_until
 
 
 def advice(done):
@@ -94,3 +96,21 @@ def test_a_wrong_host_name_is_reported(run):
     assert "nowhere.invalid:9001" in advice(done)
     assert "- member nowhere.invalid:9001: unknown" in done.stdout
     assert "quorum" not in done.stdout  # nobody knows it
+
+
+def test_doctor_reports_the_lease(run, url):
+    wait_until(lambda: "- lease: held" in run("doctor", url, "--timeout", 10).stdout, 60)
+
+
+@pytest.mark.slow
+def test_doctor_advises_if_the_leader_gets_no_lease(run, monkeypatch):
+    monkeypatch.setattr("dqlite_node.cli.doctor._LEASE_WAIT", 0.5)
+    with beside_plain(2) as cluster:
+
+        def is_advised():
+            done = run("doctor", cluster.addresses[0], "--timeout", 10)
+            assert "- lease: held" not in done.stdout
+            return "- lease: the leader has no lease" in advice(done)
+
+        with dqlite_dbapi.Client(cluster.addresses) as client:
+            wait_until(lambda: is_advised() or client.transfer(cluster.members[0].id), 60)

@@ -82,7 +82,7 @@ def test_copies_ask_the_successor_of_a_replaced_leader(way, three, tmp_path, mon
         return False
 
     write(three, "INSERT INTO t VALUES ('last')")
-    monkeypatch.setattr(membership, "knows_age", replace_first_leader)
+    monkeypatch.setattr(membership, "is_up_to_date", replace_first_leader)
     assert copied_values(way, three, tmp_path / way, 60) == ["last"]
     assert asked[0] != asked[-1] == three.wait_leader()
     assert "no majority" not in caplog.text
