@@ -56,6 +56,19 @@ def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending, monk
 
 
 @pytest.mark.slow
+def test_the_member_no_longer_listens_when_it_says_that_it_has_stopped(data_dir):
+    """Its channels and its listener close in any order when the process ends."""
+    ending = f"""
+from dqlite_node import channel, control
+(stopping,) = control.stop_at_exit._channels.values()
+stopping.stop()
+print(channel.connect({str(data_dir)!r}), flush=True)
+os._exit(0)
+"""
+    assert script_in(data_dir, ending=ending).stdout == "None\n"
+
+
+@pytest.mark.slow
 @pytest.mark.versions
 @pytest.mark.parametrize("ending", ["close", "exit"])
 def test_a_script_shows_the_last_warning_of_its_member(data_dir, tmp_path, ending):

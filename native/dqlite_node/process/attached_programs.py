@@ -111,6 +111,7 @@ class Attachments:
         self._starter = Attachment(starter)
         self._starter.is_url = hello.get("is_url", False)
         self._processes = [self._starter]
+        self._listener: socket.socket | None = None
         self._socket_files: SocketFiles | None = None
 
         self._state: State = {}
@@ -165,9 +166,12 @@ class Attachments:
                 self.commands.put(handover)
 
     def finish(self, event: Event, **details: Unpack[Details]) -> None:
-        """Send the last message."""
+        """Stop listening, and send the last message."""
         with self._lock:
             self._is_ending = True
+            # At the exit, the kernel may close a channel first, and so let its process go on.
+            if self._listener:
+                self._listener.shutdown(socket.SHUT_RDWR)
             self._close_socket_files()
             for process in self._processes:
                 if process.match or process is self._starter:
@@ -194,7 +198,7 @@ class Attachments:
     def _accept(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
         try:
             connection, _ = listener.accept()
-        except OSError:  # no descriptor is free
+        except OSError:  # no descriptor is free, or the member has finished
             time.sleep(TICK)
             return
         with self._lock:
