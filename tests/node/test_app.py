@@ -14,10 +14,11 @@ import pytest
 import sqlite_vec
 import yaml
 
-from dqlite_dbapi import NoLeader, Role
+from dqlite_dbapi import Client, NoLeader, Role
 from dqlite_node import (
     App,
     ClusterJoinError,
+    LocalCluster,
     NodeError,
     NodeNotRunningError,
     NodeStartError,
@@ -387,6 +388,18 @@ def test_yaml_files_have_the_format_of_go_dqlite(three, eventually):
         assert not (app.data_dir / "join").exists()
         files = [app.data_dir / name for name in ("cluster.yaml", "info.yaml")]
         assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
+
+
+def test_a_change_of_role_stores_the_id_with_which_the_member_runs(eventually):
+    with LocalCluster(2) as cluster, Client(cluster.addresses) as client:
+        follower = cluster[1]
+        info = follower.data_dir / "info.yaml"
+        wanted = {"ID": follower.id, "Address": follower.address, "Role": int(Role.VOTER)}
+        eventually(lambda: yaml.safe_load(info.read_text()) == wanted)
+        info.write_text(yaml.safe_dump(wanted | {"ID": follower.id ^ 1}))
+
+        client.assign(follower.id, Role.STANDBY)
+        eventually(lambda: yaml.safe_load(info.read_text()) == wanted | {"Role": int(Role.STANDBY)})
 
 
 @pytest.mark.parametrize("lost", [0, 2])

@@ -14,7 +14,7 @@ import shutil
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -123,13 +123,6 @@ def write_identity(directory: Path, identity: Identity) -> None:
     """Store the identity; it is on disk when this returns."""
     data = {"ID": identity.id, "Address": identity.address, "Role": int(identity.role)}
     write_yaml(directory / INFO_FILE, data)
-
-
-def write_role(directory: Path, role: int) -> None:
-    """Store the member's own role if it has changed."""
-    identity = read_identity(directory)
-    if identity is not None and identity.role != role:
-        write_identity(directory, replace(identity, role=role))
 
 
 # --- the cluster's members ------------------------------------------------------------------------
