@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from datetime import datetime
 
 import pytest
@@ -9,6 +10,9 @@ import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
 pytestmark = pytest.mark.versions
+
+
+NEXT_NUMBER = "(select coalesce(max(number), 0) + 1\nfrom {})"
 
 
 class Base(DeclarativeBase):
@@ -39,6 +43,20 @@ class Ticket(Base):
     __table_args__ = {"implicit_returning": False}  # noqa: RUF012 - SQLAlchemy's own idiom
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str]
+
+
+class Invoice(Base):
+    __tablename__ = "invoices"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str]
+    number: Mapped[int] = mapped_column(default=sa.text(NEXT_NUMBER.format("invoices")))
+
+
+class Receipt(Base):
+    __tablename__ = "receipts"
+    id: Mapped[uuid.UUID] = mapped_column(primary_key=True, default=uuid.uuid4)
+    name: Mapped[str]
+    number: Mapped[int] = mapped_column(default=sa.text(NEXT_NUMBER.format("receipts")))
 
 
 @pytest.fixture
@@ -73,6 +91,22 @@ def test_bulk_add_assigns_each_object_its_stored_primary_key(session, kind):
     session.commit()
     stored = session.execute(sa.select(kind.id, kind.name)).all()
     assert {(row.id, row.name) for row in rows} == {tuple(row) for row in stored}
+
+
+@pytest.mark.parametrize("kind", [Invoice, Receipt])
+def test_a_subquery_in_a_default_sees_the_earlier_objects_of_its_flush(session, kind):
+    session.add_all(rows := [kind(name=name) for name in "abc"])
+    session.flush()
+    assert [row.number for row in rows] == [1, 2, 3]
+    assert session.scalars(sa.select(kind.number).order_by(kind.name)).all() == [1, 2, 3]
+
+
+def test_ordered_results_follow_their_rows_when_an_expression_gives_the_key(session):
+    table = Author.__table__
+    insert = table.insert().values(id=sa.bindparam("old") + 100)
+    rows = [{"old": old, "name": name} for old, name in zip([3, 1, 2], "abc", strict=True)]
+    result = session.execute(insert.returning(table.c.name, sort_by_parameter_order=True), rows)
+    assert result.scalars().all() == ["a", "b", "c"]
 
 
 def test_bulk_insert_fails_rather_than_mismatch_random_rowids(db, session):
