@@ -156,6 +156,11 @@ _AT_ONLY = (
     callback=_require_file,
 )
 @load_options
+@click.option(
+    "--recompute",
+    is_flag=True,
+    help="Accept other values in STORED generated columns, which members compute again.",
+)
 @_at_options
 @_member_options
 def restore(

@@ -51,6 +51,34 @@ def test_restore_preserves_schema_and_rows(copies, target, full, full_path):
     assert (loaded.resumed, loaded.violations) == (False, 0)
 
 
+def _sales(path, vat):
+    """Write a file whose generated column has the value that some version of SQLite gave it."""
+    table = "CREATE TABLE sale (net REAL, vat REAL{})"
+    with closing(sqlite3.connect(path)) as file, file:
+        file.execute(table.format(""))
+        file.execute("INSERT INTO sale VALUES (2.5, ?)", [vat])
+        file.execute("PRAGMA writable_schema = ON")
+        definition = table.format(" AS (round(net * 0.19, 2)) STORED")
+        file.execute("UPDATE sqlite_master SET sql = ?", [definition])
+    return path
+
+
+def test_restore_changes_a_stored_generated_value_only_on_request(copies, target, tmp_path):
+    old = _sales(tmp_path / "old.db", 0.48)
+    with pytest.raises(DataError, match=r'column "vat" of table sale.*--recompute'):
+        copies.restore(target, old)
+    assert copies.restore(target, old, check=True, recompute=True).resumed
+    with closing(dqlite_dbapi.connect(target)) as connection:
+        assert connection.execute("SELECT * FROM sale").fetchall() == [(2.5, 0.47)]
+
+    assert copies.restore(target, _sales(tmp_path / "new.db", 0.47), overwrite=True).rows == 1
+
+
+def test_load_leaves_generated_values_to_the_members(copies, target):
+    table = "CREATE TABLE sale (net, vat AS (round(net * 0.19, 2)) STORED);"
+    assert copies.load(target, f"{table} INSERT INTO sale VALUES (2.5);", check=True).rows == 1
+
+
 def test_restore_leaves_the_source_connection_unchanged(copies, target, full):
     full.row_factory = sqlite3.Row
     full.text_factory = bytes
