@@ -288,7 +288,7 @@ class GenerationMerger:
         # These go last: while one of them is left, the next attempt comes here again.
         parts = self._names_within("log", merged)
         archive.store.remove(parts)
-        if parts and archive.store.read(parts[-1]) is not None:
+        if parts and archive.exists(parts[-1]):
             raise ArchiveError(f"the store has accepted the deletion of {parts[-1]}, but keeps it")
 
     def _names_within(self, kind: str, merged: PackedSegment) -> list[str]:

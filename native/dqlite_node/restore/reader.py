@@ -53,6 +53,7 @@ class Archive(Objects):
         self._parent = parent
         self._name = branch
         super().__init__(parent if branch == MAIN else location, key_file, timeout)
+        self._only_reads = True
 
     def restore(self, until: int, builder: Builder) -> None:
         """Rebuild the databases as they were at `until`, in microseconds since 1970.
@@ -102,7 +103,7 @@ class Archive(Objects):
 
     def _check_not_closed(self) -> None:
         """Raise ArchiveError for a closed branch: it does not get the newest commits."""
-        if self._name in ("", MAIN) or self.store.read("closed") is None:
+        if self._name in ("", MAIN) or not self.exists("closed"):
             return
 
         hint = f"for the newest commits, restore {shell_words(self._parent)}"

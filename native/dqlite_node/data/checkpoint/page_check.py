@@ -24,14 +24,12 @@ from dqlite_node.data.base.database_file import file_size, sums_of
 from dqlite_node.data.base.reader import SUM, wrong_pages
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import damage_hint
-from dqlite_node.data.directory.file_errors import unreadable_hint
+from dqlite_node.data.directory.file_errors import BAD_SECTORS, unreadable_hint
 
 RANGE_PAGES = 256  #: pages that are compared at a time
 STARTUP_PAGES = (48 << 20) // PAGE  #: pages that a start compares, besides each file's first
 #: A file in the base that names a damaged page. While it exists, a start compares all pages.
 SUSPECT_FILE = "doubted"
-#: Errors that concern a file's content. Others, such as a lack of descriptors, are raised.
-_BAD_SECTORS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
 _NAMED = re.compile(r"/base/(\d+)\b"), re.compile(r"\bpage ([1-9]\d{0,8})\b")
 
 
@@ -156,7 +154,7 @@ class StoredDatabase:
             if error.errno == errno.EINVAL and flags:  # the file system always uses its cache
                 self._flags = 0
                 return self._read(path, offset, size, 0)
-            if error.errno not in _BAD_SECTORS:
+            if error.errno not in BAD_SECTORS:
                 raise
             self._unreadable = f"{path} cannot be read: {error.strerror}"
             return b""

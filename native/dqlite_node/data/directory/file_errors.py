@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,6 +11,8 @@ from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_names import BASE
 from dqlite_node.errors import NodeError, NodeStartError
 
+#: Errors that concern a file's content, unlike a lack of rights or descriptors.
+BAD_SECTORS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
 SHORTAGE_HINT = (
     "the data may be intact: repair the disk or raise this machine's limits, and start again"
 )
