@@ -279,7 +279,7 @@ class Builder:
         self.close()
         if not self._has_time and not self._is_now:
             raise ArchiveError(
-                "another program, or an older version, led the cluster then, and wrote no"
+                "a plain libdqlite member, or an older version, led the cluster then, and wrote no"
                 " timestamps"
             )
         self.flush()

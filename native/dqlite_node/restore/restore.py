@@ -12,7 +12,16 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi import Client, ConnectionLost, Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi import (
+    Client,
+    ConnectionLost,
+    Error,
+    NodeInfo,
+    NotLeader,
+    NotSupportedError,
+    Options,
+    Role,
+)
 from dqlite_dbapi.backup import source_member
 from dqlite_dbapi.backup.snapshot import staging_sink
 from dqlite_dbapi.backup.source_member import (
@@ -23,8 +32,10 @@ from dqlite_dbapi.backup.source_member import (
 )
 from dqlite_dbapi.network.connection_cache import ConnectionCache
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
+from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.protocol.profile import read as read_profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -121,13 +132,9 @@ def member_histories(
 ) -> Iterator[list[MemberHistory]]:
     """Open the histories of a running cluster's voters and standbys; see `open_histories`."""
     with closing(ConnectionCache()) as kept, closing(_RestoreClient(source, kept)) as client:
-        client.wait_for_serving_leader()
-        checked, lag = client.check_leader()
-        members = [each for each in client.cluster() if each.role != Role.SPARE]
-        members.sort(key=lambda each: (each.address == checked, each.is_leader))
-        kept.keep_only(each.address for each in members)
+        leader, followers, lag = client.find_sources()
+        kept.keep_only([leader, *followers])
 
-        leader = members[-1].address
         warning = ""
         try:
             min_entry = client.inspect(leader).entries
@@ -138,7 +145,7 @@ def member_histories(
                 " ends, so the result may lack the newest writes"
             )
 
-        profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
+        profiles = {each: _follower_profile(source, each) for each in followers}
         profiles[leader] = profile = client.profile(leader)
         histories = {
             address: MemberHistory(
@@ -175,23 +182,20 @@ def _first_at(history: MemberHistory, profile: Profile) -> float:
 
 
 class _RestoreClient(PeerClient):
-    def wait_for_serving_leader(self) -> None:
-        self._run(
-            source_member.serving_leader(self._connect, time.monotonic, self._options.timeout)
-        )
+    def find_sources(self) -> tuple[str, list[str], str]:
+        """Return the leader, the other voters and standbys, and the warning of `check_leader`."""
+        patience = self._options.timeout / 2
+        deadline = time.monotonic() + patience
 
-    def check_leader(self) -> tuple[str, str]:
-        """Return the leader's address, and the warning of `source_member.check_leader`."""
+        def ask(leader: Session) -> Flow[tuple[str, list[str], str]]:
+            if time.monotonic() < deadline and (yield from read_profile(leader)).refuses_clients:
+                raise NotLeader("the leader refuses clients", address=leader.address)
+            lag = yield from source_member.check_leader(leader, time.monotonic, patience)
+            members = sorted((yield from membership.cluster(leader)))
+            sources = [each.address for each in members if each.role != Role.SPARE]
+            return leader.leader, [each for each in sources if each != leader.leader], lag
 
-        def check(leader: Session) -> Flow[tuple[str, str]]:
-            timeout = self._options.timeout / 2
-            warning = yield from source_member.check_leader(leader, time.monotonic, timeout)
-            return leader.leader, warning
-
-        return self._run(self._at_leader(check, retry_on=ConnectionLost))
-
-    def _connect(self) -> Flow[Session]:
-        return (yield from self._greet((yield from self._leader()), self._options.timeout))
+        return self._run(self._at_leader(ask, retry_on=ConnectionLost))
 
 
 def _is_secured(cluster: Options, access: str) -> bool:

@@ -17,9 +17,11 @@ from dqlite_node import LocalCluster
 from dqlite_node.archive.restore_points import Stamp, show_stamp
 from dqlite_node.cli.history import read_time
 from dqlite_node.data.checkpoint import apply as base_module
+from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.errors import ArchiveError
 from dqlite_node.restore import commit_states
 from dqlite_node.restore.commit_states import first_commit_after, last_entry, time_before_commit
+from dqlite_node.restore.history_reader import MemberHistory
 from dqlite_node.restore.restore import periods
 from tests.node.archive.made_up import base_of, follow, member
 from tests.support.logins import OLD
@@ -133,6 +135,18 @@ def around(log, monkeypatch):
             return states.before.read_bytes(), states.after.read_bytes()
 
     return read
+
+
+def test_a_leader_that_may_lack_commits_does_not_deny_them(log, monkeypatch, caplog):
+    log.commit("app", 5)
+    log.close()
+    history = MemberHistory(LocalFiles(log.directory), lag="no majority")
+    monkeypatch.setattr(commit_states, "member_histories", lambda _: nullcontext([history]))
+    with pytest.raises(ArchiveError, match=r"cannot know whether .*: no majority"):
+        time_before_commit(parse("127.0.0.1:1", "app"), log.index)
+
+    assert history.periods(10)
+    assert caplog.messages == ["no majority"]
 
 
 def as_file(pages):
