@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 import time
 from contextlib import suppress
 
 import pytest
 
-from dqlite_dbapi import Error
+from dqlite_dbapi import Error, Interrupted
 from dqlite_dbapi.aio import connect
 
 pytestmark = pytest.mark.slow
@@ -28,6 +29,25 @@ def in_a_loop(test):
         asyncio.run(test(*args, **fixtures))
 
     return run
+
+
+@pytest.mark.parametrize("at", [0, 10_000, 45_000])
+@in_a_loop
+async def test_cancel_ends_a_call_of_many_requests(single, database, at):
+    async with connect(single.addresses, database, autocommit=True) as connection:
+        await connection.execute("CREATE TABLE item (a)")
+
+        def rows():
+            for number in itertools.count():
+                if number == at:
+                    asyncio.get_running_loop().call_soon(connection.cancel)
+                yield (number,)
+
+        await connection.execute("BEGIN")
+        with pytest.raises(Interrupted):
+            await connection.executemany("INSERT INTO item VALUES (?)", rows())
+        await connection.rollback()
+        assert await (await connection.execute("SELECT count(*) FROM item")).fetchall() == [(0,)]
 
 
 @in_a_loop
