@@ -93,6 +93,12 @@ def test_token_is_not_reused_for_the_next_transaction(driver, connection, proxy)
     assert caught.value.token is None
 
 
+def test_a_read_only_connection_gets_no_token(driver, connection):
+    connection.execute("PRAGMA query_only = 1")
+    assert driver.begin(connection) is None
+    assert connection.in_transaction
+
+
 def test_begin_transaction_is_refused_in_an_open_transaction(driver, connection):
     connection.execute("INSERT INTO t VALUES (1)")
     with pytest.raises(ProgrammingError):

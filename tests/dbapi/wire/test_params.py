@@ -7,6 +7,7 @@ import ctypes
 import enum
 import mmap
 import struct
+import uuid
 
 import pytest
 from hypothesis import given
@@ -168,6 +169,11 @@ class Scalar(ctypes.c_int):
 def test_types_without_storage_class_are_refused(value):
     with pytest.raises(ProgrammingError):
         encode_params((value,))
+
+
+def test_the_hint_for_a_uuid_names_the_form_that_sqlalchemy_stores():
+    with pytest.raises(ProgrammingError, match=r"value\.hex for a Uuid of SQLAlchemy"):
+        encode_params((uuid.uuid4(),))
 
 
 VALUES = (

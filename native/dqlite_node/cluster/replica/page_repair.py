@@ -267,9 +267,7 @@ class PageRepairer:
             try:
                 fetched = copy.fetch(file.name, missing, self._base.checkpoint.index)
             except NotSupportedError:
-                self._failure = (
-                    f"another program hosts {address}, and does not support copying pages"
-                )
+                self._failure = f"{address} is a plain libdqlite member, and cannot copy pages"
                 continue
             except Error as error:
                 self._failure = f"{address}: {error.message}"
