@@ -392,7 +392,7 @@ def test_yaml_files_have_the_format_of_go_dqlite(three, eventually):
 
 def test_a_change_of_role_stores_the_id_with_which_the_member_runs(eventually):
     with LocalCluster(2) as cluster, Client(cluster.addresses) as client:
-        follower = cluster[1]
+        follower = cluster.members[1]
         info = follower.data_dir / "info.yaml"
         wanted = {"ID": follower.id, "Address": follower.address, "Role": int(Role.VOTER)}
         eventually(lambda: yaml.safe_load(info.read_text()) == wanted)

@@ -91,11 +91,11 @@ def change_a_byte(archive, name):
     archive.store.create(name, bytes(content))
 
 
-def check_expiry_after_damage(archive, log, writer, kind):
+def check_expiry_after_damage(archive, log, writer, kind, damage=change_a_byte):
     """Damage the last object of a kind; the older base must stay until a new one replaces it."""
     older = Generation(archive, 1).bases[0]
     name = archive.names(f"000001/{kind}/")[-1]
-    change_a_byte(archive, name)
+    damage(archive, name)
 
     maintain = start_leader(log, writer)
     maintain()
@@ -117,6 +117,16 @@ def test_damaged_base_backup_is_replaced_before_older_data_expires(
 ):
     name = check_expiry_after_damage(archive, log, writer, kind)
     assert f"{name} is damaged; it stores a new copy" in caplog.text
+
+
+@pytest.mark.usefixtures("bases")
+def test_base_backup_with_a_bad_sector_is_replaced(archive, log, writer, folder, caplog):
+    def break_sector(_, name):
+        (folder / name).unlink()
+        (folder / name).symlink_to("/proc/self/mem")  # reading its first byte gives EIO
+
+    check_expiry_after_damage(archive, log, writer, "data", break_sector)
+    assert "Input/output error; it stores a new copy" in caplog.text
 
 
 def test_damaged_base_backup_is_not_replaced_again_after_each_restart(archive, log, writer, bases):
