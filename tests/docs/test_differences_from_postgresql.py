@@ -139,7 +139,7 @@ ROWS = {
         ("1", KEY.hex),
         ("true", str(KEY)),
     ),
-    "`as_string()` of a JSON Boolean, in a schema or with a literal key": (
+    "`as_string()` of a JSON Boolean, in a CHECK, a computed column or with a literal key": (
         first(cast(c.doc[LITERAL_KEY].as_string(), sa.String)),
         ("1",),
         ("true",),
