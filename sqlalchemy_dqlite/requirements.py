@@ -64,6 +64,11 @@ class Requirements(_base_class()):  # type: ignore[misc]
         """A part of a UNION in parentheses, on which SQLite's own dialect must still fail."""
         return exclusions.succeeds_if(_translates_queries)  # type: ignore[no-untyped-call]
 
+    @property
+    def reflect_indexes_with_expressions(self) -> Any:
+        """Expressions in `get_indexes()`."""
+        return exclusions.only_if(_translates_queries)  # type: ignore[no-untyped-call]
+
     fetch_no_order_by = table_value_constructor = fetch_first
     parens_in_union_contained_select_wo_limit_offset = (
         parens_in_union_contained_select_w_limit_offset
