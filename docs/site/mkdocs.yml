@@ -119,6 +119,7 @@ nav:
           - reference/transactions.md
       - SQLAlchemy and Alembic:
           - reference/dialects.md
+          - reference/indexes.md
           - reference/migrations.md
           - reference/sqlite-revisions.md
       - Members:
