@@ -71,8 +71,7 @@ class IndexConstants:
                     constants.setdefault(place, {})[values] = text
         if not constants or compiled.dialect.paramstyle != "qmark":
             return None
-        found = cls(constants)
-        return found if found._find_slots(_LATER.sub("?", compiled.string)) else None
+        return cls(constants) if _find_slots(_LATER.sub("?", compiled.string), constants) else None
 
     def apply(self, context: Context) -> None:
         """Replace the parameters that have such a value in all rows of an execution."""
@@ -82,7 +81,7 @@ class IndexConstants:
         if (slots := self._slots.get(sql)) is None:
             if len(self._slots) >= _MAX_TEXTS:
                 self._slots = {}
-            slots = self._slots[sql] = self._find_slots(sql)
+            slots = self._slots[sql] = _find_slots(sql, self._constants)
 
         choice = tuple(_text_for(slot, rows) for slot in slots)
         if not any(choice) or (choice not in self._choices and len(self._choices) >= _MAX_TEXTS):
@@ -95,21 +94,23 @@ class IndexConstants:
             tuple(value for at, value in enumerate(row) if at not in gone) for row in rows
         ]
 
-    def _find_slots(self, sql: str) -> list[_Slot]:
-        tokens = unqualified(single_tokens(sql))
-        parameters = [token for token in tokens if token.kind == "parameter"]
-        if any(token.text != "?" for token in parameters):
-            return []
-        numbers = {token: number for number, token in enumerate(parameters)}
-        for token in _sort_keys(tokens):  # there a number would mean a column of the result
-            numbers.pop(token, None)
-        slots = []
-        for places, run in _runs(tokens):
-            texts = {k: v for each in places for k, v in self._constants.get(each, {}).items()}
-            if texts and all(token in numbers for token in run):
-                positions = range(numbers[run[0]], numbers[run[-1]] + 1)
-                slots.append(_Slot(run[0].start, run[-1].end, positions, texts))
-        return slots
+
+def _find_slots(sql: str, constants: dict[Place, dict[Values, str]]) -> list[_Slot]:
+    """Return the parameters of a statement that have the place of a constant."""
+    tokens = unqualified(single_tokens(sql))
+    parameters = [token for token in tokens if token.kind == "parameter"]
+    if any(token.text != "?" for token in parameters):
+        return []
+    numbers = {token: number for number, token in enumerate(parameters)}
+    for token in _sort_keys(tokens):  # there a number would mean a column of the result
+        numbers.pop(token, None)
+    slots = []
+    for places, run in _runs(tokens):
+        texts = {k: v for each in places for k, v in constants.get(each, {}).items()}
+        if texts and all(token in numbers for token in run):
+            positions = range(numbers[run[0]], numbers[run[-1]] + 1)
+            slots.append(_Slot(run[0].start, run[-1].end, positions, texts))
+    return slots
 
 
 def _sort_keys(tokens: Sequence[Token]) -> Iterator[Token]:
@@ -195,7 +196,7 @@ def _with_signs(tokens: Sequence[Token]) -> list[Token]:
         if token.kind == "number" and joined and joined[-1].text == "-":
             before = joined[-2] if len(joined) > 1 else joined[-1]
             if (before.kind == "sign" and before.text != ")") or before.upper in _KEYWORDS:
-                joined[-1] = token._replace(text=f"-{token.text}")
+                joined[-1] = Token("number", f"-{token.text}", token.start, token.end, token.depth)
                 continue
         joined.append(token)
     return joined

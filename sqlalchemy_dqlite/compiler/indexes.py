@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Column, text
+from sqlalchemy import Column, ColumnClause, text
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
@@ -58,7 +58,7 @@ def flag_test(scope: Scope, flag: Element) -> str | None:
 
     That index has `WHERE flag`, which SQLite does not conclude from a query's `flag = 1`.
     """
-    column = origin(flag)
+    column = origin(flag) if isinstance(flag, ColumnClause) else None
     if not isinstance(column, Column) or scope.is_in_schema:
         return None
     known = expressions_of(scope.compiler.dialect, column.table)
