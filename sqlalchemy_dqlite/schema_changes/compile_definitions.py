@@ -20,6 +20,7 @@ from dqlite_dbapi.sql.identifiers import replaced
 
 from .. import internals
 from ..checks.ignored_options import check_server_default
+from ..compiler.defaults import problem_of_constant
 
 if TYPE_CHECKING:
     from sqlalchemy.schema import SchemaItem
@@ -61,7 +62,15 @@ def default_of(
             stub_column(dialect, kind)
         except CompileError:
             continue
-        return stub_column(dialect, kind, server_default=value).find("DEFAULT")
+        # The table, and so autogenerate, has `DATETIME` for these types too.
+        others = (
+            (sa.DateTime(timezone=True), sa.Interval()) if isinstance(kind, sa.DATETIME) else ()
+        )
+        for each in (*others, kind):
+            clauses = stub_column(dialect, each, server_default=value).find("DEFAULT")
+            sql = "".join(clause.text_from(1) for clause in clauses)
+            if each is kind or not problem_of_constant(sql, each, dialect):
+                return clauses
     return stub_column(dialect, sa.Integer, server_default=value).find("DEFAULT")
 
 

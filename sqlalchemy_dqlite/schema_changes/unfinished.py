@@ -73,7 +73,7 @@ class Unfinished:
         columns: dict[str, dict[str, NewType]] = {}
         for table, column, new in self._stored_columns():
             values = of_values(self._run, f"main.{quoted(table)}", column, new)
-            if any(of_default(self._run, column, new.stored)) or any(values):
+            if any(of_default(self._run, column, new)) or any(values):
                 columns.setdefault(fold(table), {})[fold(column.name)] = new
         self._columns = columns
 
@@ -87,7 +87,7 @@ class Unfinished:
         found = [text for name, text in self.indexes.items() if self._is_stale(name)]
         hint = _IN_REVISION
         for table, column, new in self._stored_columns():
-            problems = list(of_default(self._run, column, new.stored))
+            problems = list(of_default(self._run, column, new))
             if is_last:
                 problems += of_values(self._run, f"main.{quoted(table)}", column, new)
             found += [f"{table}.{column.name} {problem}" for problem in problems]

@@ -114,9 +114,10 @@ def test_random_uuids_are_of_version_4(connection, op):
         assert (token.version, UUID(text).version, str(UUID(text))) == (4, 4, text)
 
 
-def test_default_with_an_interval_cast_is_refused(op):
+def test_default_with_a_cast_that_changes_its_value_is_refused(op):
+    default = sa.text("'1'::interval hour")
     with pytest.raises(sa.exc.DBAPIError):
-        op.create_table("t", sa.Column("a", sa.Interval, server_default=sa.text("'1 h'::interval")))
+        op.create_table("t", sa.Column("a", sa.Interval, server_default=default))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dqlite_dbapi.sql.identifiers import literal
 
-from ...compiler.defaults import FALSE_WORDS, TRUE_WORDS
+from ...compiler.default_constants import FALSE_WORDS, TRUE_WORDS
 
 MAX_SHOWN = 80  # bytes of a value in a message
 #: The argument for `excerpt`.
