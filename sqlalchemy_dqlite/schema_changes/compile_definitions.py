@@ -59,18 +59,25 @@ def default_of(
     """Compile a server default, for the first of `kinds` that SQLite has, or the stored type."""
     for kind in (*kinds, reflected_type(dialect, stored.type)):
         try:
-            stub_column(dialect, kind)
+            declared = stub_column(dialect, kind).type
         except CompileError:
             continue
-        # The table, and so autogenerate, has `DATETIME` for these types too.
-        others = (
-            (sa.DateTime(timezone=True), sa.Interval()) if isinstance(kind, sa.DATETIME) else ()
-        )
-        for each in (*others, kind):
-            clauses = stub_column(dialect, each, server_default=value).find("DEFAULT")
-            sql = "".join(clause.text_from(1) for clause in clauses)
-            if each is kind or not problem_of_constant(sql, each, dialect):
-                return clauses
+        clauses = stub_column(dialect, kind, server_default=value).find("DEFAULT")
+        if not clauses:
+            return clauses
+
+        # The table, and so autogenerate, has one name for several types. The default tells which.
+        sql = clauses[0].text_from(1)
+        others: list[TypeEngine[Any]] = []
+        if isinstance(kind, sa.DATETIME) and problem_of_constant(sql, kind, dialect):
+            others = [sa.DateTime(timezone=True), sa.Interval()]
+        elif declared.startswith("CHAR") and stored.type.upper() == "CHAR(32)" and "-" in sql:
+            others = [sa.Uuid()]
+        for other in others:
+            found = stub_column(dialect, other, server_default=value).find("DEFAULT")
+            if not problem_of_constant(found[0].text_from(1), other, dialect):
+                return found
+        return clauses
     return stub_column(dialect, sa.Integer, server_default=value).find("DEFAULT")
 
 
