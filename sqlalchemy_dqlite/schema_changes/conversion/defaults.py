@@ -18,9 +18,7 @@ from dqlite_dbapi.sql.identifiers import literal
 from ...compiler.default_constants import FALSE_WORDS, TRUE_WORDS
 from ...compiler.defaults import (
     fit_to_column,
-    is_same_default,
     may_have_been_now,
-    random_uuid,
     translate_default,
     untranslated,
 )
@@ -67,12 +65,6 @@ def convert_default(
             continue
         if new != old:
             column.put("DEFAULT", [Clause(f"DEFAULT {new}")])
-
-
-def has_random_uuid(column: Column, *, hyphens: bool) -> bool:
-    """Whether the default is our `gen_random_uuid()`; without hyphens, only a `Uuid` gets it."""
-    ours = random_uuid(hyphens=hyphens)
-    return any(is_same_default(each.text_from(1), ours) for each in column.find("DEFAULT"))
 
 
 def convert_jsonb_default(column: Column) -> None:
