@@ -77,18 +77,6 @@ def stored_constant(sql: str, type_: types.TypeEngine[Any], dialect: Dialect) ->
     return None
 
 
-def is_readable(sql: str, type_: types.TypeEngine[Any], dialect: Dialect) -> bool:
-    """Whether a type reads a constant as it is, though a search may not find it."""
-    string = _STRING.fullmatch(sql)
-    read = stored_type(type_, dialect).result_processor(dialect, None)
-    try:
-        if read and string:
-            read(string[1].replace("''", "'"))
-    except (ValueError, TypeError):
-        return False
-    return True
-
-
 def _is_interval(type_: types.TypeEngine[Any], dialect: Dialect) -> bool:
     layer = type_.dialect_impl(dialect)
     while isinstance(layer, types.TypeDecorator) and not isinstance(layer, types.Interval):
