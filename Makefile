@@ -151,7 +151,7 @@ slice: ready-test-core $(network) ## short version of `make matrix`: nearly each
 	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
 
 faults-short: ready-test-core ready-network ## a few rounds of the tests in tests/faults that have the mark slow
-	@ROUNDS=3 SEED=1 DQLITE_STALE_FAULTS=12 $(run) -m pytest $(if $(named),,tests/faults) -m "not release" -p no:randomly $(ARGS)
+	@ROUNDS=3 SEED=1 DQLITE_STALE_FAULTS=14 $(run) -m pytest $(if $(named),,tests/faults) -m "not release" -p no:randomly $(ARGS)
 
 suites-short: ready-test-core ## the suites that SQLAlchemy and Alembic have for dialects
 	@$(run) tests/suites/run.py suite alembic-suite
@@ -164,8 +164,13 @@ sanitize-short: ready-test-core ## the tests with the mark sanitizer, under thos
 faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
 
-stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, transfers and changes of membership under linearizable readers
+stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, transfers and changes of membership under readers, with three voters and with five
 	@DQLITE_STALE_FAULTS=$(or $(FAULTS),200) $(run) -m pytest tests/faults/test_stale_reads.py -s $(ARGS)
+
+endless-lease: ready-test-core ready-network ## the same test, and the checkers of the matrix, must fail a build whose lease never ends
+	@DQLITE_STALE_FAULTS=14 sh .ci/faulty_build.sh DQLITE_ENDLESS_LEASE \
+		'with 3 voters, .* stale answers|with 5 voters, .* stale answers|workloads with anomalies: .' \
+		tests/faults/test_stale_reads.py tests/checkers/test_broken_clients.py -k 'no_answer_is_stale or reads_pass_the_check'
 
 matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)

@@ -5,36 +5,24 @@ Its demo has no TLS: the members of its kind here are a small program on its `ap
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from dqlite_node import LocalCluster
 from dqlite_node.local_cluster import reserve_port
+from tests.faults.go import build_go
 from tests.support.certificates import shared_pair
 from tests.support.hosts import Hosts, read, write
 from tests.support.plain import go_environment
-
-GOPATH = Path("/usr/share/gocode")  #: where Debian's Go libraries are
-FLAGS = {"GO111MODULE": "off", "GOPATH": str(GOPATH), "CGO_LDFLAGS_ALLOW": "-Wl,-z,now"}
 
 
 @pytest.fixture(scope="session")
 def go_member(tmp_path_factory):
     """Path of gomember.go's program."""
-    library = GOPATH / "src/github.com/canonical/go-dqlite"
-    if shutil.which("go") is None or not library.exists():
-        packages = "golang-go golang-github-canonical-go-dqlite-dev libdqlite-dev"
-        pytest.fail(f"Go is missing: apt-get install {packages}", pytrace=False)
-    program = tmp_path_factory.mktemp("go") / "gomember"
-    source = Path(__file__).with_name("gomember.go")
-    command = ["go", "build", "-o", program, source]
-    subprocess.run(command, check=True, env={**os.environ, **FLAGS})
-    return program
+    return build_go("gomember", tmp_path_factory.mktemp("go"))
 
 
 class GoMember:
