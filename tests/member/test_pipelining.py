@@ -16,7 +16,7 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from dqlite_node.restore.restore import member_histories
 from tests.faults.replicas import replicas_agree
-from tests.support.leaders import PATIENT, wait_for_tokens
+from tests.support.leaders import PATIENT, renew_lease, wait_for_tokens
 from tests.support.raw import RawClient
 from tests.support.segments import last_written
 from tests.support.waiting import wait_until
@@ -44,8 +44,9 @@ def read_counter(member, name):
 class Writers:
     """A new cluster, and commits that run in the background, each on a connection of its own."""
 
-    def __init__(self, stack, **options):
-        self.cluster = stack.enter_context(LocalCluster(**options))
+    def __init__(self, stack, interposer, **options):
+        self._interposer = interposer
+        self.cluster = stack.enter_context(LocalCluster(launcher=interposer.launcher, **options))
         self.url = f"dqlite://{','.join(self.cluster.addresses)}/app"
         self._connections = stack.enter_context(ExitStack())
         self._pool = stack.enter_context(ThreadPoolExecutor(100))
@@ -80,19 +81,17 @@ class Writers:
     @contextmanager
     def without_quorum(self):
         """Confirm no commit within the block, and all of them after it."""
-        for each in self.followers:
-            each.pause()
-        yield
-        for each in self.followers:
-            each.resume()
+        (follower,) = self.followers
+        with self._interposer("hanging log", follower.pid):  # it still renews the leader's lease
+            yield
         for call in self.calls:
             call.result()
 
 
 @pytest.fixture
-def writers():
+def writers(interposer):
     with ExitStack() as stack:
-        yield lambda **options: Writers(stack, **options)
+        yield lambda **options: Writers(stack, interposer, **options)
 
 
 @pytest.mark.parametrize(
@@ -159,7 +158,7 @@ def test_a_large_transaction_waits_for_the_pipelined_commits_before_it(writers, 
 @pytest.mark.sanitizer
 def test_a_successor_keeps_a_prefix_and_each_client_learns_its_outcome(writers, interposer):
     """One follower stores three of six entries. The other needs its vote, and so cannot win."""
-    three = writers(n=3, launcher=interposer.launcher, **PATIENT)
+    three = writers(n=3, **PATIENT)
     successor, other = three.followers
     connections = [three.open() for _ in range(6)]
     [(before,)] = three.db.execute("SELECT dqlite_index()")
@@ -169,6 +168,7 @@ def test_a_successor_keeps_a_prefix_and_each_client_learns_its_outcome(writers, 
         for number, connection in enumerate(connections):
             if number == 3:
                 wait_until(lambda: last_written(successor) == before + 3)
+                renew_lease(three.leader.address)
                 successor.pause()
             three.commit(connection, BULK)
         for member in three.cluster.members:
@@ -186,7 +186,7 @@ def test_a_successor_keeps_a_prefix_and_each_client_learns_its_outcome(writers, 
 
 def test_the_leader_stays_while_bulk_commits_wait_for_a_follower_s_disk(writers, interposer):
     """Entries come more often than heartbeats, for over two election timeouts of 3 s."""
-    pair = writers(n=2, launcher=interposer.launcher, network_latency_ms=200)
+    pair = writers(n=2, network_latency_ms=200)
     connections = [pair.open(failover="raise") for _ in range(45)]
     with interposer("hanging log", pair.followers[0].pid):
         for number, connection in enumerate(connections):

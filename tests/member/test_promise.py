@@ -106,8 +106,12 @@ def test_promise_outlasts_a_restart_with_a_shorter_election_timeout(peer):
         wait_until(lambda: not file_of(old).exists())
 
 
-def test_member_without_peers_records_no_promise(database):
-    with LocalCluster(1, **STEADY) as cluster, RawClient(*cluster.addresses, database) as client:
-        client.execute("CREATE TABLE t (a)")
-        assert client.read_copy("", "SELECT 1", age=0)
-        assert not file_of(cluster.members[0]).exists()
+def test_member_without_peers_serves_although_its_file_is_damaged(database):
+    with LocalCluster(1) as cluster:
+        (member,) = cluster.members
+        member.stop()
+        file_of(member).write_text("damaged")
+        member.start()
+        with RawClient(member.address, database) as client:
+            client.execute("CREATE TABLE t (a)")
+            assert client.read_copy("", "SELECT 1", age=0)

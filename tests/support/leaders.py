@@ -10,7 +10,9 @@ from unittest.mock import patch
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode_transfer
+from tests.support.raw import RawClient
 from tests.support.waiting import wait_until
 
 #: Options for members whose leader has to stay: they elect another after 4.5 to 9 s of silence.
@@ -42,6 +44,17 @@ def transfer_at_once(addresses: Sequence[str], member_id: int) -> None:
     """Make a member the leader, whatever is open."""
     with Client(addresses) as client, no_handover_wait():
         client.transfer(member_id)
+
+
+def renew_lease(leader: str) -> None:
+    """Give a leader a new lease, before its followers are frozen.
+
+    It then runs statements for four fifths of their election timeout, and for 4 s at most. To keep
+    commits waiting for longer, let the followers' logs hang instead.
+    """
+    with RawClient(leader, MEMBERS_DATABASE) as client:
+        client.send(Request.LINEARIZABLE_QUERY, 0, "SELECT 1", ())
+        client.read()
 
 
 def wait_until_level(addresses: Sequence[str], seconds: float = 60) -> None:

@@ -59,7 +59,7 @@ void keep_earlier_promise(const struct raft *r)
 /* Let the file cover the promises that this member may be asked for, and the one that it has given. */
 static void update_file(const struct raft *r)
 {
-	unsigned ms = now_ms() < keeps_long_until ? long_promise_ms(r) : r->configuration.n > 1 ? usual_promise_ms(r) : 0;
+	unsigned ms = now_ms() < keeps_long_until ? long_promise_ms(r) : usual_promise_ms(r);
 	if (promised_until <= boot_ns() + NS_PER_MS * ms || ms > recorded_promise_ms()) {
 		record_promise(ms);
 	}
