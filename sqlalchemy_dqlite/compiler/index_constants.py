@@ -3,6 +3,9 @@
 SQLite uses an index on `coalesce(code, '')` for those words, and not for `coalesce(code, ?)`. So
 each execution replaces a parameter that has the place and the value of such a constant. The result
 cannot change, and only the index's own text gets into the SQL.
+
+Nor does SQLite see that `state = 'held'` lies within `state IN ('held', 'sold')`. So such a
+comparison gets the index's list beside it.
 """
 
 from __future__ import annotations
@@ -36,6 +39,11 @@ _KEYWORDS = frozenset(
     {"AND", "OR", "NOT", "IS", "IN", "LIKE", "GLOB", "ESCAPE", "BETWEEN"}
     | {"CASE", "WHEN", "THEN", "ELSE", "END", "NULL"}
 )
+_BEFORE_CONDITION = frozenset({"WHERE", "ON", "AND", "("})
+_AFTER_CONDITION = frozenset(
+    {"AND", ")", "GROUP", "ORDER", "LIMIT", "RETURNING", "UNION", "WHERE", "JOIN", "LEFT"}
+)
+_IN_LIST = "list after"
 _MAX_WORDS = 12
 #: How many texts one statement may get, each of which the member has to prepare.
 _MAX_TEXTS = 64
@@ -50,6 +58,8 @@ class _Slot(NamedTuple):
     end: int
     positions: range
     texts: dict[Values, str]
+    #: Whether a text is a further condition for parameters that have some of its values.
+    is_addition: bool = False
 
 
 class IndexConstants:
@@ -89,7 +99,7 @@ class IndexConstants:
         self._choices.add(choice)
         chosen = [(slot, text) for slot, text in zip(slots, choice, strict=True) if text]
         context.statement = replaced(sql, [(slot.start, slot.end, text) for slot, text in chosen])
-        gone = {at for slot, _ in chosen for at in slot.positions}
+        gone = {at for slot, _ in chosen if not slot.is_addition for at in slot.positions}
         context.parameters = [
             tuple(value for at, value in enumerate(row) if at not in gone) for row in rows
         ]
@@ -97,7 +107,8 @@ class IndexConstants:
 
 def _find_slots(sql: str, constants: dict[Place, dict[Values, str]]) -> list[_Slot]:
     """Return the parameters of a statement that have the place of a constant."""
-    tokens = unqualified(single_tokens(sql))
+    all_tokens = single_tokens(sql)
+    tokens = unqualified(all_tokens)
     parameters = [token for token in tokens if token.kind == "parameter"]
     if any(token.text != "?" for token in parameters):
         return []
@@ -110,7 +121,37 @@ def _find_slots(sql: str, constants: dict[Place, dict[Values, str]]) -> list[_Sl
         if texts and all(token in numbers for token in run):
             positions = range(numbers[run[0]], numbers[run[-1]] + 1)
             slots.append(_Slot(run[0].start, run[-1].end, positions, texts))
+    for column, run, end in _equalities(all_tokens):
+        lists = constants.get((_IN_LIST, "IN", column[-1].name))
+        if lists and all(token in numbers for token in run):
+            name = sql[column[0].start : column[-1].end]
+            texts = {values: f" AND {name} IN ({text})" for values, text in lists.items()}
+            positions = range(numbers[run[0]], numbers[run[-1]] + 1)
+            slots.append(_Slot(end, end, positions, texts, is_addition=True))
     return slots
+
+
+def _equalities(tokens: list[Token]) -> Iterator[tuple[list[Token], list[Token], int]]:
+    """Yield each whole condition `column = value` or `column IN (values)`, and where it ends."""
+    words = [*(token.upper or token.text for token in tokens), ")"]
+    ranges = set()  # the depths at which a BETWEEN still lacks its AND
+    for at, token in enumerate(tokens[:-3]):
+        if words[at] == "BETWEEN":
+            ranges.add(token.depth)
+        elif words[at] == "AND" and token.depth in ranges:
+            ranges.remove(token.depth)
+        elif words[at] in _BEFORE_CONDITION and token.depth not in ranges:
+            sign = at + 2
+            while words[sign] == "." and sign + 3 < len(tokens):
+                sign += 2
+            end = sign + 1
+            if words[sign : sign + 2] == ["IN", "("]:
+                end = words.index(")", sign)
+                run = tokens[sign + 2 : end : 2] if {*words[sign + 3 : end : 2]} <= {","} else []
+            else:
+                run = tokens[end : end + 1] if words[sign] == "=" else []
+            if run and end < len(tokens) and words[end + 1] in _AFTER_CONDITION:
+                yield tokens[at + 1 : sign], run, tokens[end].end
 
 
 def _sort_keys(tokens: Sequence[Token]) -> Iterator[Token]:
@@ -129,12 +170,16 @@ def _sort_keys(tokens: Sequence[Token]) -> Iterator[Token]:
 
 def _text_for(slot: _Slot, rows: Sequence[Any]) -> str | None:
     """Return the constant that each row has in a slot, if there is one."""
-    found = set()
+    found: set[str | None] = set()
     for row in rows:
         values = row[slot.positions.start : slot.positions.stop]
         if not all(type(value) in _TYPES for value in values):
             return None
-        found.add(slot.texts.get(frozenset((_TYPES[type(value)], value) for value in values)))
+        given = frozenset((_TYPES[type(value)], value) for value in values)
+        if slot.is_addition:
+            found.add("".join(text for each, text in slot.texts.items() if given < each))
+        else:
+            found.add(slot.texts.get(given))
     return found.pop() if len(found) == 1 else None
 
 
@@ -171,7 +216,7 @@ def _runs(tokens: Sequence[Token]) -> Iterator[tuple[tuple[Place, Place], list[T
             run = tokens[start:at:2]
             is_whole = at < len(tokens) and tokens[at].text == ")"
             if is_whole and all(token.kind in _CONSTANTS for token in run):
-                yield (_place("list after", reversed(before)), ()), run
+                yield (_place(_IN_LIST, reversed(before)), ()), run
             at = at if is_whole else start + 1
         else:
             after = tokens[at : at + _MAX_WORDS]
