@@ -10,7 +10,7 @@ import pytest
 from dqlite_dbapi import Client, Role, connect
 from dqlite_node import Node
 from tests.support.ports import reserve_port
-from tests.support.raft import APPEND_DELTA, APPEND_ENTRIES, words
+from tests.support.raft import APPEND_DELTA, APPEND_ENTRIES, LEAST_PROBE, words
 from tests.support.recorder import Recorder
 
 pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
@@ -29,7 +29,8 @@ class Link(Recorder):
     after_damage = None  #: which comes first after that: HEARTBEAT or WHOLE_ENTRY
 
     def alter(self, data):
-        if self.after_damage is None and data.startswith((HEARTBEAT, WHOLE_ENTRY)):
+        is_probe = int.from_bytes(data[24:32], "little") >= LEAST_PROBE
+        if self.after_damage is None and data.startswith((HEARTBEAT, WHOLE_ENTRY)) and not is_probe:
             self.after_damage = data[: len(PREAMBLE)]
         if self.damage is None or PREAMBLE not in data:
             return data
