@@ -10,7 +10,7 @@ import click
 from click.core import ParameterSource
 
 from dqlite_dbapi import Options, snapshot
-from dqlite_dbapi.cli.backup import copy_in, load_options
+from dqlite_dbapi.cli.backup import copy_in, load_options, recompute_option
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.url_argument import UrlCommand
@@ -156,11 +156,7 @@ _AT_ONLY = (
     callback=_require_file,
 )
 @load_options
-@click.option(
-    "--recompute",
-    is_flag=True,
-    help="Accept other values in STORED generated columns, which members compute again.",
-)
+@recompute_option
 @_at_options
 @_member_options
 def restore(

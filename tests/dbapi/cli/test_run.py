@@ -16,6 +16,7 @@ from dqlite_dbapi.cli import run as commands
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
 from dqlite_dbapi.drop_in.link_files import read_link
 from dqlite_dbapi.snapshot import restore
+from tests.support.copies import file_with_vat
 
 pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
@@ -38,6 +39,14 @@ def test_link_moves_a_sqlite_file_into_the_cluster(run, url, tmp_path):
         assert connection.execute("SELECT a FROM t").fetchall() == [(5,)]
     with closing(sqlite3.connect(f"{file}.old")) as old:
         assert old.execute("SELECT a FROM t").fetchall() == [(5,)]
+
+
+def test_link_changes_stored_generated_values_only_as_its_hint_says(run, url, tmp_path):
+    file = file_with_vat(tmp_path / "app.db", 0.48)
+    assert "again with --recompute" in run("link", file, url).stderr
+    assert read_link(file) is None
+    assert run("link", file, url, "--recompute").exit_code == DONE
+    assert read_link(file) == url
 
 
 def test_link_follows_a_symbolic_link(run, url, tmp_path):

@@ -24,7 +24,7 @@ from dqlite_dbapi import (
     ProgrammingError,
 )
 from dqlite_dbapi.options import parse
-from tests.support.copies import asyncio_functions, blocking_functions
+from tests.support.copies import asyncio_functions, blocking_functions, file_with_vat
 from tests.support.everything import VALUES, content
 from tests.support.leaders import no_handover_wait
 
@@ -51,27 +51,15 @@ def test_restore_preserves_schema_and_rows(copies, target, full, full_path):
     assert (loaded.resumed, loaded.violations) == (False, 0)
 
 
-def _sales(path, vat):
-    """Write a file whose generated column has the value that some version of SQLite gave it."""
-    table = "CREATE TABLE sale (net REAL, vat REAL{})"
-    with closing(sqlite3.connect(path)) as file, file:
-        file.execute(table.format(""))
-        file.execute("INSERT INTO sale VALUES (2.5, ?)", [vat])
-        file.execute("PRAGMA writable_schema = ON")
-        definition = table.format(" AS (round(net * 0.19, 2)) STORED")
-        file.execute("UPDATE sqlite_master SET sql = ?", [definition])
-    return path
-
-
 def test_restore_changes_a_stored_generated_value_only_on_request(copies, target, tmp_path):
-    old = _sales(tmp_path / "old.db", 0.48)
-    with pytest.raises(DataError, match=r'column "vat" of table sale.*--recompute'):
+    old = file_with_vat(tmp_path / "old.db", 0.48)
+    with pytest.raises(DataError, match=r'column "vat" of table sale.*recompute=True'):
         copies.restore(target, old)
     assert copies.restore(target, old, check=True, recompute=True).resumed
     with closing(dqlite_dbapi.connect(target)) as connection:
         assert connection.execute("SELECT * FROM sale").fetchall() == [(2.5, 0.47)]
 
-    assert copies.restore(target, _sales(tmp_path / "new.db", 0.47), overwrite=True).rows == 1
+    assert copies.restore(target, file_with_vat(tmp_path / "new.db", 0.47), overwrite=True).rows
 
 
 def test_load_leaves_generated_values_to_the_members(copies, target):

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from dqlite_node.archive.store import FolderStore
-from dqlite_node.errors import ArchiveError
+from dqlite_node.errors import ArchiveError, BadSector
 from tests.support.syncs import syncs
 
 
@@ -48,6 +49,18 @@ def test_unlistable_folder_is_an_error_and_not_an_empty_archive(tmp_path):
     folder.rename(tmp_path / "away")
     with pytest.raises(ArchiveError, match="does not exist"):
         store.names("a/")
+
+
+def test_an_io_error_is_a_bad_sector_only_in_a_file_that_is_there(tmp_path, monkeypatch):
+    def fail(_path):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    (tmp_path / "there").touch()
+    monkeypatch.setattr(type(tmp_path), "read_bytes", fail)
+    for name, kind in (("there", BadSector), ("away", ArchiveError)):
+        with pytest.raises(ArchiveError, match=f"{name} in the archive") as caught:
+            FolderStore(tmp_path).read(name)
+        assert caught.type is kind
 
 
 def test_hidden_files_and_folders_are_not_listed(tmp_path):
