@@ -71,3 +71,18 @@ def test_the_parser_knows_delete_with_a_limit(member):
 
 def test_regular_expressions_know_unicode(member):
     assert member.execute(r"SELECT 'Ω' REGEXP '^\p{Greek}$'").fetchone() == (1,)
+
+
+def test_index_on_an_expression_changes_no_aggregate(member):
+    member.execute("CREATE TABLE parents AS SELECT 1 AS id UNION SELECT 2")
+    member.execute("CREATE TABLE children (parent INTEGER, n, doc)")
+    member.execute("CREATE INDEX numbers ON children (parent, coalesce(n, 0))")
+    member.execute("""INSERT INTO children VALUES (1, 4, '{"tags": ["a"]}')""")
+    joined = "parents LEFT JOIN children INDEXED BY numbers ON parent = id"
+    sums = member.execute(f"SELECT sum(coalesce(n, 0)) FROM {joined} GROUP BY id")
+    assert sums.fetchall() == [(4,), (0,)]
+
+    member.execute("CREATE INDEX tags ON children (parent, json_extract(doc, '$.tags'))")
+    tags = "json_group_array(json_extract(doc, '$.tags'))"
+    lists = member.execute(f"SELECT {tags} FROM children INDEXED BY tags GROUP BY parent")
+    assert lists.fetchall() == [('[["a"]]',)]
