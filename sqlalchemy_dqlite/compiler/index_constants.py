@@ -1,17 +1,18 @@
 """Writes the constants of the models' indexes into a statement that has them as parameters.
 
 SQLite uses an index on `coalesce(code, '')` for those words, and not for `coalesce(code, ?)`. So
-each execution replaces a parameter that has the place and the value of such a constant. The result
-cannot change, and only the index's own text gets into the SQL.
+each execution replaces a parameter that has the place and the value of such a constant. Only the
+index's own text gets into the SQL.
 
-Nor does SQLite see that `state = 'held'` lies within `state IN ('held', 'sold')`. So such a
-comparison gets the index's list beside it.
+That happens only where an index can find or sort rows. Elsewhere SQLite would read the value from
+the index, which gives wrong aggregates on plain members and on those of 0.7.0.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sqlalchemy.engine.interfaces import ExecuteStyle
@@ -20,6 +21,7 @@ from dqlite_dbapi.sql import Token, single_tokens
 from dqlite_dbapi.sql.identifiers import replaced, unquoted
 from dqlite_dbapi.sql.index_parts import unqualified
 
+from .. import internals
 from .indexes import expressions_of
 
 if TYPE_CHECKING:
@@ -39,36 +41,37 @@ _KEYWORDS = frozenset(
     {"AND", "OR", "NOT", "IS", "IN", "LIKE", "GLOB", "ESCAPE", "BETWEEN"}
     | {"CASE", "WHEN", "THEN", "ELSE", "END", "NULL"}
 )
-_BEFORE_CONDITION = frozenset({"WHERE", "ON", "AND", "("})
-_AFTER_CONDITION = frozenset(
-    {"AND", ")", "GROUP", "ORDER", "LIMIT", "RETURNING", "UNION", "WHERE", "JOIN", "LEFT"}
+#: The clauses that an index can serve and that have no aggregates, and then all clauses.
+_SEARCHES = frozenset({"WHERE", "ON", "GROUP"})
+_CLAUSES = _SEARCHES | {"ORDER", "SELECT", "FROM", "JOIN", "HAVING", "LIMIT", "SET", "RETURNING"}
+_AGGREGATE = re.compile(
+    r"(\w+_)?(agg|avg|count|max|median|min|sum|total)|(jsonb?_)?group_\w+|percentile\w*|filter|over"
 )
 _IN_LIST = "list after"
 _MAX_WORDS = 12
 #: How many texts one statement may get, each of which the member has to prepare.
 _MAX_TEXTS = 64
-#: What SQLAlchemy fills in at each execution, such as the list of an IN.
-_LATER = re.compile(r"__\[[^\]]*\]")
+#: What each execution fills in: a parameter, such as the list of an IN, or an upsert's target.
+_LATER = re.compile(r"__\[(POSTCOMPILE)?[^\]]*\]")
+#: Parameters that follow each other, or a place where a `?` is none.
+_MARKS = re.compile(r"""(\?(?:, \?)*)|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*(?s:.*?)\*/""")
 
 
 class _Slot(NamedTuple):
-    """Parameters that may be a constant: where the SQL and a row have them, and the constants."""
+    """Parameters that may be a constant, by their numbers while each list is one parameter."""
 
-    start: int
-    end: int
-    positions: range
+    first: int
+    last: int
+    is_list: bool
     texts: dict[Values, str]
-    #: Whether a text is a further condition for parameters that have some of its values.
-    is_addition: bool = False
 
 
 class IndexConstants:
     """The constants that one compiled statement may have as parameters."""
 
-    def __init__(self, constants: dict[Place, dict[Values, str]]) -> None:
-        """Take the texts of the constants, by their places and values."""
-        self._constants = constants
-        self._slots: dict[str, list[_Slot]] = {}  # by SQL, which varies with the length of a list
+    def __init__(self, slots: list[_Slot]) -> None:
+        """Take the places of the constants."""
+        self._slots = slots
         self._choices: set[tuple[str | None, ...]] = set()
 
     @classmethod
@@ -81,77 +84,79 @@ class IndexConstants:
                     constants.setdefault(place, {})[values] = text
         if not constants or compiled.dialect.paramstyle != "qmark":
             return None
-        return cls(constants) if _find_slots(_LATER.sub("?", compiled.string), constants) else None
+        sql = _LATER.sub(lambda later: "?" if later[1] else "", compiled.string)
+        slots = _find_slots(sql, len(compiled.positiontup or ()), constants)
+        return cls(slots) if slots else None
 
     def apply(self, context: Context) -> None:
         """Replace the parameters that have such a value in all rows of an execution."""
         if context.execute_style is ExecuteStyle.INSERTMANYVALUES:
             return  # SQLAlchemy still has to find its VALUES, and their parameters
-        sql, rows = context.statement, context.parameters
-        if (slots := self._slots.get(sql)) is None:
-            if len(self._slots) >= _MAX_TEXTS:
-                self._slots = {}
-            slots = self._slots[sql] = _find_slots(sql, self._constants)
-
-        choice = tuple(_text_for(slot, rows) for slot in slots)
+        sql = context.statement
+        rows: Sequence[Any] = context.parameters
+        starts = [0, *accumulate(internals.parameter_counts(context))]
+        spans = [slice(starts[slot.first], starts[slot.last + 1]) for slot in self._slots]
+        pairs = list(zip(self._slots, spans, strict=True))
+        choice = tuple(_text_for(slot, [row[span] for row in rows]) for slot, span in pairs)
         if not any(choice) or (choice not in self._choices and len(self._choices) >= _MAX_TEXTS):
             return
         self._choices.add(choice)
-        chosen = [(slot, text) for slot, text in zip(slots, choice, strict=True) if text]
-        context.statement = replaced(sql, [(slot.start, slot.end, text) for slot, text in chosen])
-        gone = {at for slot, _ in chosen if not slot.is_addition for at in slot.positions}
-        context.parameters = [
-            tuple(value for at, value in enumerate(row) if at not in gone) for row in rows
-        ]
+
+        offsets = _offsets(sql)
+        if len(offsets) != len(rows[0]):
+            return
+        changes, kept = [], [list(row) for row in rows]
+        for (slot, span), text in reversed(list(zip(pairs, choice, strict=True))):
+            if text is None:
+                continue
+            start, marks = offsets[span.start], ", ".join("?" * (span.stop - span.start))
+            # A list may have become rows, or calls of a function.
+            if sql.startswith(f"IN ({marks})", start - 4) if slot.is_list else marks == "?":
+                changes.append((start, start + len(marks), text))
+                for row in kept:
+                    del row[span]
+        context.statement = replaced(sql, changes)
+        context.parameters = [tuple(row) for row in kept]
 
 
-def _find_slots(sql: str, constants: dict[Place, dict[Values, str]]) -> list[_Slot]:
-    """Return the parameters of a statement that have the place of a constant."""
-    all_tokens = single_tokens(sql)
-    tokens = unqualified(all_tokens)
+def _offsets(sql: str) -> list[int]:
+    """Return where a statement has its parameters. A long list costs hardly more than one."""
+    offsets: list[int] = []
+    for found in _MARKS.finditer(sql):
+        offsets += range(*found.span(1), len("?, "))
+    return offsets
+
+
+def _find_slots(sql: str, count: int, constants: dict[Place, dict[Values, str]]) -> list[_Slot]:
+    """Return those of a statement's `count` parameters that have the place of a constant."""
+    tokens = unqualified(single_tokens(sql))
     parameters = [token for token in tokens if token.kind == "parameter"]
-    if any(token.text != "?" for token in parameters):
+    if [token.text for token in parameters] != ["?"] * count:
         return []
-    numbers = {token: number for number, token in enumerate(parameters)}
-    for token in _sort_keys(tokens):  # there a number would mean a column of the result
-        numbers.pop(token, None)
+    usable = set(_searched(tokens)) - set(_sort_keys(tokens))  # there a number means a column
+    numbers = {token: number for number, token in enumerate(parameters) if token in usable}
     slots = []
-    for places, run in _runs(tokens):
+    for places, run in _runs(tokens) if numbers else ():
         texts = {k: v for each in places for k, v in constants.get(each, {}).items()}
         if texts and all(token in numbers for token in run):
-            positions = range(numbers[run[0]], numbers[run[-1]] + 1)
-            slots.append(_Slot(run[0].start, run[-1].end, positions, texts))
-    for column, run, end in _equalities(all_tokens):
-        lists = constants.get((_IN_LIST, "IN", column[-1].name))
-        if lists and all(token in numbers for token in run):
-            name = sql[column[0].start : column[-1].end]
-            texts = {values: f" AND {name} IN ({text})" for values, text in lists.items()}
-            positions = range(numbers[run[0]], numbers[run[-1]] + 1)
-            slots.append(_Slot(end, end, positions, texts, is_addition=True))
+            slots.append(_Slot(numbers[run[0]], numbers[run[-1]], _IN_LIST in places[0], texts))
     return slots
 
 
-def _equalities(tokens: list[Token]) -> Iterator[tuple[list[Token], list[Token], int]]:
-    """Yield each whole condition `column = value` or `column IN (values)`, and where it ends."""
-    words = [*(token.upper or token.text for token in tokens), ")"]
-    ranges = set()  # the depths at which a BETWEEN still lacks its AND
-    for at, token in enumerate(tokens[:-3]):
-        if words[at] == "BETWEEN":
-            ranges.add(token.depth)
-        elif words[at] == "AND" and token.depth in ranges:
-            ranges.remove(token.depth)
-        elif words[at] in _BEFORE_CONDITION and token.depth not in ranges:
-            sign = at + 2
-            while words[sign] == "." and sign + 3 < len(tokens):
-                sign += 2
-            end = sign + 1
-            if words[sign : sign + 2] == ["IN", "("]:
-                end = words.index(")", sign)
-                run = tokens[sign + 2 : end : 2] if {*words[sign + 3 : end : 2]} <= {","} else []
-            else:
-                run = tokens[end : end + 1] if words[sign] == "=" else []
-            if run and end < len(tokens) and words[end + 1] in _AFTER_CONDITION:
-                yield tokens[at + 1 : sign], run, tokens[end].end
+def _searched(tokens: Sequence[Token]) -> Iterator[Token]:
+    """Yield the parameters of WHERE, ON, GROUP BY and ORDER BY that are in no aggregate."""
+    clauses: list[str | None] = [""]  # for each open parenthesis; None within an aggregate
+    for before, token in pairwise(tokens):
+        clause = clauses[-1]
+        if token.text == "(":
+            is_aggregate = clause not in _SEARCHES and _AGGREGATE.fullmatch(before.name)
+            clauses.append(None if is_aggregate else clause)
+        elif token.text == ")" and len(clauses) > 1:
+            clauses.pop()
+        elif token.upper in _CLAUSES and clause is not None:
+            clauses[-1] = token.upper
+        elif token.kind == "parameter" and (clause in _SEARCHES or clause == "ORDER"):
+            yield token
 
 
 def _sort_keys(tokens: Sequence[Token]) -> Iterator[Token]:
@@ -168,18 +173,13 @@ def _sort_keys(tokens: Sequence[Token]) -> Iterator[Token]:
             yield token
 
 
-def _text_for(slot: _Slot, rows: Sequence[Any]) -> str | None:
-    """Return the constant that each row has in a slot, if there is one."""
+def _text_for(slot: _Slot, rows: Sequence[Sequence[Any]]) -> str | None:
+    """Return the constant that each row has as its values for a slot, if there is one."""
     found: set[str | None] = set()
-    for row in rows:
-        values = row[slot.positions.start : slot.positions.stop]
+    for values in rows:
         if not all(type(value) in _TYPES for value in values):
             return None
-        given = frozenset((_TYPES[type(value)], value) for value in values)
-        if slot.is_addition:
-            found.add("".join(text for each, text in slot.texts.items() if given < each))
-        else:
-            found.add(slot.texts.get(given))
+        found.add(slot.texts.get(frozenset((_TYPES[type(value)], value) for value in values)))
     return found.pop() if len(found) == 1 else None
 
 
