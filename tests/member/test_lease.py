@@ -209,6 +209,18 @@ def test_reads_with_a_lease_need_no_other_member(three, database):
     eventually(three, database, reads_alone)
 
 
+def test_writes_within_a_snapshot_need_no_lease(three, database):
+    def writes_alone(client):
+        with RawClient(three.addresses[0], database) as other:
+            client.execute("BEGIN IMMEDIATE")
+            three.hold(*TO_FIRST)
+            wait_until(lambda: not has_lease(other))
+        client.execute("INSERT INTO t VALUES (1)")
+        return client.execute_many(2, "INSERT INTO t VALUES (?)", 2, 3).done
+
+    eventually(three, database, writes_alone)
+
+
 def test_lease_is_renewed_while_the_links_for_entries_are_full(three, database):
     sides = [Link(*pair, SIDE) for pair in FROM_FIRST]
 

@@ -37,8 +37,8 @@ void keep_earlier_promise(const struct raft *r);
 /* This member has got a probe of its leader: it promises, and adds that to the answer. */
 void make_promise(const struct raft *r, const struct raft_append_entries *probe);
 void tell_promise(struct raft_append_entries_result *result);
-/* Whether it must neither vote nor stand now. */
-bool has_promised(void);
+/* Whether its promise lets it stand for election now. */
+bool may_stand(const struct raft *r);
 
 /* promise_file.c; all lengths are in ms */
 unsigned read_promise_file(void);

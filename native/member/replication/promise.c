@@ -44,9 +44,18 @@ static void promise_for(unsigned ms)
 	promised_until = until > promised_until ? until : promised_until;
 }
 
-bool has_promised(void)
+static bool has_promised(void)
 {
 	return boot_ns() < promised_until;
+}
+
+/* The long promises of all voters end together. Without the random part of their timeouts, they would all stand, and split the vote. */
+bool may_stand(const struct raft *r)
+{
+	unsigned timeout = r->state == RAFT_CANDIDATE ? r->candidate_state.randomized_election_timeout
+						       : r->follower_state.randomized_election_timeout;
+	unsigned random_ms = timeout > r->election_timeout ? timeout - r->election_timeout : 0;
+	return boot_ns() >= promised_until + NS_PER_MS * random_ms;
 }
 
 void keep_earlier_promise(const struct raft *r)
@@ -105,7 +114,7 @@ static void answer_withheld(struct raft *r)
 	struct raft_request_vote request = withheld;
 	const struct raft_server *candidate = configurationGet(&r->configuration, request.candidate_id);
 	withheld.candidate_id = 0;
-	if (candidate != NULL && recvRequestVote(r, candidate->id, candidate->address, &request) != 0) {
+	if (candidate != NULL && __wrap_recvRequestVote(r, candidate->id, candidate->address, &request) != 0) {
 		__wrap_convertToUnavailable(r);
 	}
 }
