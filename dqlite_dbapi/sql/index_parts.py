@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import NamedTuple
 
 from dqlite_dbapi.sql.identifiers import closing, is_double_quoted, items, literal, unquoted
@@ -67,8 +67,8 @@ def _text(sql: str, tokens: Sequence[Token]) -> str:
 def meaning(sql: str, columns: Container[str]) -> tuple[str, ...]:
     """Return a value that is equal for two spellings of a key or a condition.
 
-    They may differ in layout, case, quotes, needless parentheses, ASC, the name of the table, and
-    synonyms such as `<>` and `!=`. `columns` has the folded names of the table's columns.
+    They may differ in layout, case, quotes, needless parentheses, ASC, the name of the table, the
+    order of a list, and synonyms such as `<>` and `!=`. `columns` has the table's folded names.
     """
     tokens = unqualified(single_tokens(sql))
     if len(tokens) > 1 and tokens[-1].upper == "ASC":
@@ -95,7 +95,19 @@ def meaning(sql: str, columns: Container[str]) -> tuple[str, ...]:
             words.append(quoted(token.name))
         else:
             words.append(text if token.kind == "string" else text.lower())
-    return tuple(_without_parentheses(words))
+    return tuple(_with_sorted_lists(_without_parentheses(words)))
+
+
+def _with_sorted_lists(words: list[str]) -> list[str]:
+    """Sort the items of each IN that has no further parentheses: they may come from a set."""
+    for at in range(2, len(words)):
+        if words[at - 2 : at] == ["IN", "("] and ")" in words[at:]:
+            end = words.index(")", at)
+            if "(" not in words[at:end]:
+                groups = groupby(words[at:end], ",".__eq__)
+                listed = sorted([*item] for is_comma, item in groups if not is_comma)
+                words[at:end] = [word for item in listed for word in (",", *item)][1:]
+    return words
 
 
 def unqualified(tokens: Sequence[Token]) -> list[Token]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import Column, ColumnClause, text
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
@@ -22,9 +23,9 @@ CONDITIONS = ("dqlite_where", "sqlite_where")
 _known: WeakKeyDictionary[Index, dict[type[Dialect], list[str]]] = WeakKeyDictionary()
 
 
-def sql_in_index(dialect: Dialect, element: Element) -> str:
-    """Compile a key or a condition."""
-    compiler: Any = dialect.statement_compiler(dialect, None)
+def sql_in_index(dialect: Dialect, element: Element, *, as_on_file: bool = False) -> str:
+    """Compile a key or a condition; with `as_on_file`, as SQLAlchemy does for a SQLite file."""
+    compiler: Any = (SQLiteCompiler if as_on_file else dialect.statement_compiler)(dialect, None)
     compiler.place = {"in_index": True}
     element = text(element) if isinstance(element, str) else element
     return str(compiler.process(element, include_table=False, literal_binds=True))
@@ -70,5 +71,6 @@ def flag_test(scope: Scope, flag: Element) -> str | None:
 
 def parts_of(dialect: Dialect, index: Index, condition: Element) -> IndexParts:
     """Compile the keys of an index, and a condition or None."""
-    keys = [sql_in_index(dialect, each) for each in index.expressions]
+    listed = ", ".join(sql_in_index(dialect, each) for each in index.expressions)
+    keys = IndexParts.parse(f"({listed}\n)").keys if listed else []  # a `text()` may have several
     return IndexParts(keys, None if condition is None else sql_in_index(dialect, condition))
