@@ -10,6 +10,7 @@ from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from sqlalchemy import func
+from sqlalchemy.dialects import postgresql  # noqa: F401 - it defines `to_tsvector`
 
 from tests.support.migrations import Migrations, run_revisions
 
@@ -157,3 +158,41 @@ def test_unique_index_on_all_rows_gets_the_condition_of_its_model(migrations, db
     options = dict.fromkeys(names, sa.column("at").is_(None))
     change(migrations, models(lambda c: ([c.mail], {"unique": True, **options})))
     assert stored(db) == {"i0": "CREATE UNIQUE INDEX i0 ON t (mail) WHERE at IS NULL"}
+
+
+def test_order_of_a_list_and_keys_in_one_text_are_no_change(db):
+    def listed(*numbers):
+        return models(lambda c: ([sa.text("n, mail DESC")], {"sqlite_where": c.n.in_(numbers)}))
+
+    with db.begin() as connection:
+        listed(2, -1, 3).create_all(connection)
+        assert differences(connection, listed(3, 2, -1)) == []
+        assert differences(connection, listed(3, -2, 1)) == ["remove_index", "add_index"]
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_index_that_cannot_be_compiled_is_named_unless_it_is_left_out(db, is_stored):
+    metadata = models(lambda c: ([func.to_tsvector("english", c.mail)], {}))
+    with db.begin() as connection:
+        models(*INDEXES[:is_stored]).create_all(connection)
+        with pytest.raises(sa.exc.CompileError, match=r"index 'i0'.*ddl_if"):
+            differences(connection, metadata)
+        options = {"include_object": lambda _item, name, *_: name != "i0"}
+        assert not compare_metadata(MigrationContext.configure(connection, opts=options), metadata)
+
+
+def test_index_that_is_dropped_with_its_column_returns_in_the_downgrade(migrations, db):
+    change(migrations, models(INDEXES[1]))
+    before = stored(db)
+    change(migrations, models(mail="other"))
+    assert stored(db) == {}
+    command.downgrade(migrations.config, "-1")
+    assert stored(db) == before
+
+
+@pytest.mark.parametrize("scheme", ["sqlite+dqlite"])
+def test_condition_that_only_the_database_has_is_reported(db, caplog):
+    with db.begin() as connection:
+        models(lambda c: ([c.n], {"sqlite_where": c.n > 0})).create_all(connection)
+        assert differences(connection, models(lambda c: ([c.n], {}))) == []
+    assert "index i0 keeps its condition n > 0" in caplog.text
