@@ -114,7 +114,7 @@ static void answer_withheld(struct raft *r)
 	struct raft_request_vote request = withheld;
 	const struct raft_server *candidate = configurationGet(&r->configuration, request.candidate_id);
 	withheld.candidate_id = 0;
-	if (candidate != NULL && __wrap_recvRequestVote(r, candidate->id, candidate->address, &request) != 0) {
+	if (candidate != NULL && recvRequestVote(r, candidate->id, candidate->address, &request) != 0) {
 		__wrap_convertToUnavailable(r);
 	}
 }
