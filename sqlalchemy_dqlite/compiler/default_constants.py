@@ -49,7 +49,9 @@ _UNITS = {
     }.items()
     for name in names.split()
 }
-_PART = re.compile(rf"([-+]?)(\d+):(\d+)(?::(\d+\.?\d*))?[ ,]*|({_DIGITS}) *([a-z]*)[ ,]*", re.A)
+_PART = re.compile(
+    rf"([-+]?)(\d+):(\d+)(?::(\d+\.?\d*))?(?![\d.])[ ,]*|({_DIGITS}) *([a-z]*)[ ,]*", re.A
+)
 _ISO_DURATION = re.compile(rf"p((?:{_DIGITS}[wd])*)(?:t((?:{_DIGITS}[hms])+))?")
 _BYTE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 
@@ -226,7 +228,7 @@ _PROBLEMS: dict[object, str] = {
     _time: "it is no time of day without an offset. Write it like '09:30:00'",
     _datetime: (
         "it is no date and time, or has an offset that the type lacks. Write it like"
-        " '2026-01-31 09:30:00'"
+        " '2026-01-31 09:30:00'. If alter_column() changes an Interval, pass that as existing_type"
     ),
     _interval: (
         "it is no interval of a fixed length. Write it in weeks, days, hours, minutes and seconds,"

@@ -70,7 +70,9 @@ def default_of(
         sql = clauses[0].text_from(1)
         others: list[TypeEngine[Any]] = []
         if isinstance(kind, sa.DATETIME) and problem_of_constant(sql, kind, dialect):
-            others = [sa.DateTime(timezone=True), sa.Interval()]
+            others = [sa.DateTime(timezone=True)]
+            if any(map(str.isalpha, sql)):  # without a unit, it may be a mistaken time
+                others.append(sa.Interval())
         elif declared.startswith("CHAR") and stored.type.upper() == "CHAR(32)" and "-" in sql:
             others = [sa.Uuid()]
         for other in others:

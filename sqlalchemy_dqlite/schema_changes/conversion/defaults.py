@@ -22,6 +22,7 @@ from ...compiler.defaults import (
     translate_default,
     untranslated,
 )
+from ..strict_mode import follows_sqlite
 from .rules import ColumnType, Kind
 
 _JSONB_CALL = re.compile(r"^([(\s]*json)b(?=\w*\s*\()", re.IGNORECASE)
@@ -50,8 +51,10 @@ def convert_default(
     for clause in column.find("DEFAULT") if casts or is_new_kind else ():
         old = clause.text_from(1)
         if constant := _CONSTANT.fullmatch(old):
-            stated = _cast(constant, before, after, rounds=casts) or old
-            new = translate_default(stated, declared, dialect)
+            is_like_file = follows_sqlite(dialect)
+            stays = is_like_file and before.kind is Kind.TEXT and not constant[1]
+            stated = old if stays else _cast(constant, before, after, rounds=casts) or old
+            new = translate_default(stated, declared, dialect, as_on_a_file=is_like_file)
         elif before.kind is Kind.DATE and after.kind is Kind.DATETIME and may_have_been_now(old):
             continue  # `of_default` asks which it is
         elif is_new_kind or after.kind is Kind.UUID:
