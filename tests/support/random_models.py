@@ -6,7 +6,7 @@ import copy
 import random
 import re
 from dataclasses import dataclass, field
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +26,12 @@ FAMILIES: dict[str, tuple[list[str], list[str], Any]] = {
     "t": (["Time"], ['"09:00"', "func.now()"], time),
     "i": (["Interval"], ['"30 minutes"'], timedelta),
 }  # fmt: skip
+#: What the constant defaults mean.
+_CONSTANTS = {
+    '"7"': 7, 'text("-3")': -3, '"it\'s"': "it's", '""': "", '"50%\\t:a"': "50%\t:a",
+    '"true"': True, "false()": False, repr(_ID): UUID(_ID), '"2026-01-02"': date(2026, 1, 2),
+    '"09:00"': time(9), '"30 minutes"': timedelta(minutes=30), "None": None,
+}  # fmt: skip
 #: The arguments of an index on the columns `a` and `b`.
 _INDEXES = [
     "a", "a, b", "a, unique=True", "a.desc()", "b, a.desc()", "func.lower(a)",
@@ -37,6 +43,8 @@ _CHANGES = [
     "add", "drop", "type", "type", "default", "null", "index", "index", "unindex", "unique", "key",
     "reindex", "table",
 ]  # fmt: skip
+#: The families whose types store a value in different forms.
+_CONVERTED = "uudn"
 ROWS = 3
 
 
@@ -63,18 +71,25 @@ class Model:
         for table in self.tables.values():
             self._populate(table)
             self.filled |= {*table.columns}
+        self.first = {*self.filled}
+
+    @property
+    def column_names(self) -> set[str]:
+        """The columns of all tables, without the keys."""
+        return {name for table in self.tables.values() for name in table.columns}
 
     def _name(self, prefix: str) -> str:
         self.count += 1
         return f"{prefix}{self.count}"
 
     def _populate(self, table: Table) -> None:
-        for _ in range(3):
+        self._add_column(table, self.random.choice(_CONVERTED))
+        for _ in range(2):
             self._add_column(table)
         self._add_index(table, may_be_unique=True)
 
-    def _add_column(self, table: Table) -> None:
-        family = self.random.choice([*FAMILIES])
+    def _add_column(self, table: Table, family: str = "") -> None:
+        family = family or self.random.choice([*FAMILIES])
         kinds, defaults, _ = FAMILIES[family]
         default = self.random.choice([*defaults, "None"])
         nullable = default == "None" or self.random.random() < 0.5
@@ -86,8 +101,12 @@ class Model:
         table.indexes[name or self._name("ix")] = self.random.choice(forms), a, b
 
     def changed(self) -> Model:
-        """Return a model with a few changes that autogenerate can see."""
+        """Return a model with a change of type, and a few others that autogenerate can see."""
         new = copy.deepcopy(self)
+        table = new.tables[new.random.choice("aab")]
+        column, (kind, *rest) = next(iter(table.columns.items()))
+        other = new.random.choice([each for each in FAMILIES[column[0]][0] if each != kind])
+        table.columns[column] = (other, *rest)
         for _ in range(new.random.randint(1, 3)):
             new._change(new.random.choice([*new.tables]))
         return new
@@ -100,7 +119,7 @@ class Model:
         match pick(_CHANGES):
             case "add":
                 self._add_column(table)
-            case "drop" if len(table.columns) > 2 and (nullable or default != "None"):
+            case "drop" if column in [*table.columns][2:] and (nullable or default != "None"):
                 del table.columns[column]
                 table.indexes = {k: v for k, v in table.indexes.items() if column not in v}
                 table.uniques = {k: v for k, v in table.uniques.items() if column != v}
@@ -170,6 +189,43 @@ class Model:
             indexes = self.tables[table.name].indexes
             is_narrow = any("unique" in form and a[0] == "b" for form, a, _ in indexes.values())
             connection.execute(table.insert(), rows[:2] if is_narrow or table.name == "b" else rows)
+
+    def check_values(self, connection: sa.Connection, *, has_rows: bool = True) -> None:
+        """Search for the first rows and for the defaults, by values that Python computes."""
+        for table in self.metadata().sorted_tables:
+            ids = connection.scalars(sa.select(table.c.id)).all()
+            for column in table.c[2:]:
+                for row in ids if has_rows and column.name in self.first else ():
+                    value = _as_type(FAMILIES[column.name[0]][2](row), column)
+                    found = sa.select(column == value).where(table.c.id == row)
+                    assert connection.scalar(found), (column, column.type, row)
+                _check_default(connection, column, self.tables[table.name].columns[column.name][1])
+
+
+def _as_type(value: Any, column: sa.Column[Any]) -> Any:
+    if isinstance(column.type, sa.DateTime):
+        return datetime.combine(value, time())
+    return str(value) if isinstance(column.type, sa.String) else value
+
+
+def _check_default(connection: sa.Connection, column: sa.Column[Any], default: str) -> None:
+    """Store the column's default in a table of its own, and read it with the column's type."""
+    about = "SELECT type, dflt_value FROM pragma_table_info(?) WHERE name = ?"
+    declared, sql = connection.exec_driver_sql(about, (column.table.name, column.name)).one()
+    if default == "None":
+        assert sql is None, column
+        return
+
+    connection.exec_driver_sql(f"CREATE TABLE probe (v {declared} DEFAULT ({sql}))")
+    connection.exec_driver_sql("INSERT INTO probe DEFAULT VALUES")
+    stored = sa.table("probe", sa.column("v", column.type)).c.v
+    value = connection.scalar(sa.select(stored))
+    if default in _CONSTANTS:
+        assert value == _as_type(_CONSTANTS[default], column), (column, sql)
+    elif default == _RANDOM_ID:
+        assert value == _as_type(UUID(str(value)), column), (column, sql)
+    assert connection.scalar(sa.select(stored == value)), (column, sql)
+    connection.exec_driver_sql("DROP TABLE probe")
 
 
 _OBJECTS = "SELECT type, name, tbl_name FROM sqlite_master WHERE name NOT LIKE 'sqlite%'"
