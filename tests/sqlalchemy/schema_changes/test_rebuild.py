@@ -360,6 +360,10 @@ def test_copy_from_replaces_the_stored_definition(site, way):
     table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Text), sa.Column("b", sa.Integer))
     sa.Index("ix", table.c.a)
     sa.Index("new", table.c.a)
+    if way == "offline":  # a script cannot ask whether the column has values
+        with pytest.raises(sa.exc.OperationalError, match="would lose the column c"):
+            site.offline(widen, copy_from=table)
+        site.script("DROP INDEX gone; ALTER TABLE t DROP COLUMN c")
     getattr(site, way)(widen, lambda b: b.alter_column("a", new_column_name="z"), copy_from=table)
     site.script("INSERT INTO t (z, b) VALUES ('x', 1)")
     assert site.rows("SELECT * FROM t") == [("x", 1)] * 2
