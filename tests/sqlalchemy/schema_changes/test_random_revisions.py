@@ -264,7 +264,9 @@ def try_script(seed, place, folder):
         script = migrations.output.getvalue()
         result = CliRunner().invoke(cli, ["sql", offline.plain_url], input=script)
         if result.exit_code:
-            assert re.search(REASONS, result.stderr), result.stderr
+            # For SQLite, autogenerate keeps an index on an expression that has left the models.
+            reasons = REASONS if scheme == "dqlite" else f"{REASONS}|would lose the index"
+            assert re.search(reasons, result.stderr), result.stderr
             return "script fails"
 
         assert schema_of(offline.driver) == schema_of(online.driver)
