@@ -197,7 +197,10 @@ class Model:
             for column in table.c[2:]:
                 for row in ids if has_rows and column.name in self.first else ():
                     value = _as_type(FAMILIES[column.name[0]][2](row), column)
-                    found = sa.select(column == value).where(table.c.id == row)
+                    test = column == value
+                    if column.name[0] == "n" and isinstance(value, str):  # it may have been a float
+                        test = column.in_([value, f"{value}.0"])
+                    found = sa.select(test).where(table.c.id == row)
                     assert connection.scalar(found), (column, column.type, row)
                 _check_default(connection, column, self.tables[table.name].columns[column.name][1])
 

@@ -35,9 +35,7 @@ FIRST = int(os.environ.get("FIRST_EXAMPLE", "0"))
 EXAMPLES = int(os.environ.get("EXAMPLES", "10"))
 REFUSALS = (CommandError, sa.exc.IntegrityError, sa.exc.OperationalError, sa.exc.CompileError)
 #: Why a script may fail where the run online does not.
-REASONS = (
-    r"would lose the (trigger noted|index by_hand)|look like UUIDs|timezone="
-)
+REASONS = r"would lose the (trigger noted|index by_hand)|look like UUIDs|timezone="
 #: Each is chosen by itself.
 ENV_OPTIONS = ["transactional_ddl=False", "transaction_per_migration=True", "dqlite_lock=False"]
 URL_OPTIONS = {
