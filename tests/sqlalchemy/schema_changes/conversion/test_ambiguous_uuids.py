@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 import sqlalchemy as sa
 from alembic.util import CommandError
+from sqlalchemy.dialects import postgresql
 
 import dqlite_dbapi
 from tests.support.migrations import configure, run_revisions
@@ -74,6 +75,7 @@ def test_a_downgrade_that_would_keep_the_hyphens_is_refused(change, values, defa
     [
         ({"existing_type": sa.Uuid}, str(ID)),
         ({"existing_type": sa.String(32)}, ID.hex),
+        ({"existing_type": postgresql.CITEXT}, ID.hex),
         ({"dqlite_using": "c"}, ID.hex),
         ({"query": "?strict_migrations=false"}, ID.hex),
     ],
