@@ -32,10 +32,9 @@ from dqlite_dbapi.backup.source_member import (
 )
 from dqlite_dbapi.network.connection_cache import ConnectionCache
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.profile import CopyState, Profile
-from dqlite_dbapi.protocol.profile import read as read_profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -188,7 +187,7 @@ class _RestoreClient(PeerClient):
         deadline = time.monotonic() + patience
 
         def ask(leader: Session) -> Flow[tuple[str, list[str], str]]:
-            if time.monotonic() < deadline and (yield from read_profile(leader)).refuses_clients:
+            if time.monotonic() < deadline and (yield from profile.read(leader)).refuses_clients:
                 raise NotLeader("the leader refuses clients", address=leader.address)
             lag = yield from source_member.check_leader(leader, time.monotonic, patience)
             members = sorted((yield from membership.cluster(leader)))
