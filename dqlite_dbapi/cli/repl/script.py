@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
+from typing import Any
 
 import click
 
@@ -11,7 +13,7 @@ from dqlite_dbapi.cli.repl.commands import split_script
 from dqlite_dbapi.cli.repl.interactive import Shell
 from dqlite_dbapi.cli.repl.session import ShellSession
 from dqlite_dbapi.cli.sql import describe_committed
-from dqlite_dbapi.sql import Line, misleading_name, shown
+from dqlite_dbapi.sql import misleading_name, shown
 
 
 class Script(Shell):
@@ -21,7 +23,11 @@ class Script(Shell):
 
     def run_query(self, query: str, new_line: bool = True) -> None:
         """Run a statement or a command."""
-        for title, rows, names, status in self.sqlexecute.run(query):
+        self.show(self.sqlexecute.run(query), new_line)
+
+    def show(self, results: Iterable[tuple[Any, ...]], new_line: bool = True) -> None:
+        """Print the rows and notes of a statement or a command."""
+        for title, rows, names, status in results:
             for line in self.format_output(title, rows, names):
                 click.echo(line, nl=new_line)
             # The first line is the result; the others are notes from `.import`.
@@ -31,22 +37,20 @@ class Script(Shell):
 
 def run_script(executor: ShellSession, text: str) -> None:
     """Run all statements and commands; the first error ends it."""
-    committed = 0
     script = Script(executor)
     executor.streams = True
 
     try:
         with suppress(EOFError):  # .quit
-            for count, (line, sql) in enumerate(split_script(text), 1):
+            for step in executor.steps(split_script(text)):
+                line, sql = step.line
                 try:
-                    script.run_query(sql)
+                    script.show(executor.run_step(step))
                 except click.ClickException as error:
-                    where = f"in line {line}: {shown(sql)} ({describe_committed(committed)})"
+                    where = f"in line {line}: {shown(sql)} ({describe_committed(step.committed)})"
                     raise click.ClickException(f"{error.message}, {where}") from error
-                if note := misleading_name(Line(line, sql)):
+                if note := misleading_name(step.line):
                     say(f"dqlite-py: {note}", err=True)
-                if executor.conn is not None and not executor.conn.in_transaction:
-                    committed = count
 
         if executor.conn is not None and executor.conn.in_transaction:
             raise click.ClickException("BEGIN without COMMIT: the transaction was rolled back")

@@ -14,7 +14,8 @@ from litecli.sqlexecute import SQLExecute
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, Error, Options, ProgrammingError, parse_options
 from dqlite_dbapi.cli.progress import showing_commits
-from dqlite_dbapi.sql import Kind, split
+from dqlite_dbapi.cli.script_steps import Step, steps
+from dqlite_dbapi.sql import Kind, Line, numbered
 
 
 class ShellSession(SQLExecute):  # type: ignore[misc]
@@ -23,7 +24,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
     def __init__(self, options: Options) -> None:
         self.options = options
         self.conn: Connection[Any] | None = None
-        self.streams = False  #: whether rows are returned as they arrive, without a count
+        self.streams = False  #: whether rows are returned as they arrive, and no counts
         super().__init__(options.database)
 
     def connect(self, database: str | None = None) -> None:
@@ -48,21 +49,32 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         self.conn, self.options, self.dbname = connection, options, options.database
 
     def run(self, statement: str) -> Iterable[tuple[Any, ...]]:
-        """Run a statement. If an error ends an open transaction, its hint says so."""
-        was_open = self.conn is not None and self.conn.in_transaction
+        """Run statements or a command. If an error ends an open transaction, its hint says so."""
         statement = statement.strip()
+        # litecli's own way to split SQL takes long for long statements.
+        lines = [Line(1, statement)] if _command(statement) else numbered(statement)
+        for step in self.steps(lines):
+            yield from self.run_step(step)
+
+    def steps(self, lines: Iterable[Line]) -> Iterator[Step]:
+        """Yield the statements and commands of a script, for `run_step`."""
+        return steps(lines, lambda: self.conn, shows_counts=not self.streams)
+
+    def run_step(self, step: Step) -> Iterable[tuple[Any, ...]]:
+        """Run one statement or command, unless it has run with others, and yield its results."""
+        statement = step.line.statement
         try:
-            # litecli's own way to split SQL takes long for long statements.
-            statements = [statement] if _command(statement) else split(statement)
-            for each in statements:
-                if self.conn is None or _command(each) or each.endswith("\\G"):
-                    yield from self._run_in_litecli(each)
-                else:
-                    with showing_commits(self.conn):
-                        cursor = self.conn.execute(each)
-                    yield self.get_result(cursor)
+            if step.has_run():
+                if not self.streams:
+                    yield None, None, None, "Query OK, 1 row affected"
+            elif self.conn is None or _command(statement) or statement.endswith("\\G"):
+                yield from self._run_in_litecli(statement)
+            else:
+                with showing_commits(self.conn):
+                    cursor = self.conn.execute(statement)
+                yield self.get_result(cursor)
         except Error as error:
-            if was_open and error.is_disconnect and error.hint is None:
+            if step.is_in_transaction and error.is_disconnect and error.hint is None:
                 error.hint = "the transaction was lost: enter ROLLBACK, then start it again"
             raise click.ClickException(error.details) from error
 

@@ -26,8 +26,8 @@ def shell(url: Options) -> None:
     """Open an interactive SQL shell.
 
     The shell has completion, history, a pager and several output formats; `.help` lists its
-    commands. The prompt shows the database, the leader, and a `*` while a transaction is open. Each
-    statement is committed on its own, unless you type BEGIN.
+    commands. The prompt shows the database, the leader, and a `*` while a transaction is open.
+    Statements are committed at once, unless you type BEGIN.
 
     Without a terminal, the shell runs the statements and commands on stdin, and stops at the first
     error.
