@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 
 from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens
 from dqlite_dbapi.sql.tokenizer import fold as fold  # noqa: PLC0414
@@ -68,6 +69,7 @@ def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
     return tables.union(*(tables_in(views[name], others) for name in tables & views.keys()))
 
 
+@lru_cache(maxsize=256)  # the types and clauses of a table repeat
 def normalized(sql: str) -> tuple[str, ...]:
     """Return a value that is equal for texts that differ only in layout, quotes and case."""
     return tuple(

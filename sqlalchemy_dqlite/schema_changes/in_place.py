@@ -63,7 +63,7 @@ def plan(old: Definition, new: Definition, version: tuple[int, ...]) -> Plan:
         raise NeedsRebuildError("change a constraint before SQLite 3.53")
 
     # From the last to the first, since a computed column mostly follows the ones it uses.
-    for column in reversed([column for column in old.columns if column not in before]):
+    for column in reversed([each for each in old.columns if fold(each.name) not in kept_names]):
         if version < DROPS_COLUMNS or column.find("PRIMARY") or column.find("UNIQUE"):
             raise NeedsRebuildError(f"drop the column {column.name}")
         drops.append(Step(f"DROP COLUMN {column.head}"))
@@ -113,12 +113,11 @@ def _constraint_steps(
     """The statements that remove and that add clauses of a column, or constraints of the table."""
     drops = []
     adds = []
-    names = [fold(clause.name) for clause, _ in table.clauses() if clause.name]
 
     for clause in _missing(old, new):
         if clause.kind == "NOT NULL" and column is not None:
             drops.append(Step(f"ALTER COLUMN {column.head} DROP NOT NULL"))
-        elif clause.kind == "CHECK" and clause.name and names.count(fold(clause.name)) == 1:
+        elif clause.kind == "CHECK" and clause.name and _is_unique(table, clause.name):
             drops.append(Step(f"DROP CONSTRAINT {quoted(clause.name)}"))
         else:
             raise NeedsRebuildError(f"remove {_describe(clause, column)}")
@@ -136,6 +135,11 @@ def _constraint_steps(
         else:
             raise NeedsRebuildError(f"add {_describe(clause, column)}")
     return drops, adds
+
+
+def _is_unique(table: Definition, name: str) -> bool:
+    """Whether exactly one constraint of the table has this name."""
+    return sum(fold(clause.name or "") == fold(name) for clause, _ in table.clauses()) == 1
 
 
 def _missing(clauses: Sequence[Clause], others: Sequence[Clause]) -> list[Clause]:

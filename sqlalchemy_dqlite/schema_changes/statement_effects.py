@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ _BEFORE_TARGET = frozenset(
 )
 #: Keywords that may follow them instead, as in a trigger's UPDATE ON.
 _NO_TARGET = frozenset({"ON", "OF", "OR", "SET", "INTO", "IF"})
+_MAX_CACHED = 16_384  #: characters; of longer texts only the last one is kept
 
 
 class Effects(NamedTuple):
@@ -26,7 +28,13 @@ class Effects(NamedTuple):
 
 def direct_effects(sql: str) -> Effects:
     """Return what `sql` may do without its triggers."""
-    parsed = list(tokens(sql))
+    return Effects(*map(set, (_of_short if len(sql) <= _MAX_CACHED else _of_long)(sql)))
+
+
+def _parse(sql: str) -> Effects:
+    # The names after SET need each comma as a token. The long lists of an INSERT do not.
+    is_update = sql[:6].upper() == "UPDATE"
+    parsed = single_tokens(sql) if is_update else list(tokens(sql))
     effects = Effects(set(), set(), set())
     for position, (token, following) in enumerate(pairwise(parsed)):
         word = token.upper
@@ -42,6 +50,12 @@ def direct_effects(sql: str) -> Effects:
             effects.tables.add((rest[1] if is_qualified else following).name)
 
     if "SET" in effects.words:
-        pairs = dropwhile(lambda pair: pair[0].upper != "SET", pairwise(single_tokens(sql)))
+        parsed = parsed if is_update else single_tokens(sql)
+        pairs = dropwhile(lambda pair: pair[0].upper != "SET", pairwise(parsed))
         effects.columns.update(b.name for a, b in pairs if a.text.upper() in ("SET", "(", ","))
     return effects
+
+
+# Several checks ask about each statement of a migration.
+_of_short = lru_cache(maxsize=256)(_parse)
+_of_long = lru_cache(maxsize=1)(_parse)
