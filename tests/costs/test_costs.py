@@ -10,6 +10,9 @@
 | `rounds` | rounds of replication, one after another; each waits for a network and a disk |
 | `replicated_bytes` | these entries, as the leader sends them to one follower |
 | `listed_databases` | databases in a member's listings of its files |
+| `compared_rows` | rows of the tables that `undo` compares |
+| `tokens` | tokens that the client makes of SQL text |
+| `definition_scans` | passes over all clauses of a table's definition |
 
 A limit has to be less than twice its count at the largest size, so that a doubling fails.
 """
@@ -23,7 +26,7 @@ from contextlib import ExitStack
 import pytest
 from sqlalchemy.util.concurrency import greenlet_spawn
 
-from tests.costs.jobs import databases, migrations, orm, scripts, writers
+from tests.costs.jobs import commands, databases, migrations, orm, parsing, scripts, writers
 from tests.costs.limits import Cost, flat, linear
 from tests.costs.sites import Pair, Site
 
@@ -39,6 +42,7 @@ ROWS_IN_ONE_COMMIT = {**ONE_COMMIT, "replicated_bytes": linear(16, plus=500)}
 ONE_UPGRADE = {"connections": flat(1), "data_entries": flat(1)}
 
 FEW, TABLES, ROWS, CLIENTS = (1, 10), (3, 30), (100, 1000), (1, 16)
+DUMPS = (300, 3000)
 
 # fmt: off
 #: These jobs run with the blocking driver and with asyncio.
@@ -112,11 +116,24 @@ COSTS = [
     Cost(migrations.revision_that_creates_triggers, TABLES, requests=linear(4, plus=27), received_bytes=linear(1000, plus=3000)),
 ]
 
-#: What these jobs cost is up to the members, so one driver is enough.
+#: What these jobs cost does not depend on the driver, so one is enough.
 COSTS_IN_MEMBERS = [
     Cost(writers.small_commits, CLIENTS, requests=linear(1), entries=flat(2), rounds=flat(2)),
     Cost(writers.bulk_commits, CLIENTS, requests=linear(1), entries=linear(1), rounds=flat(1)),
     Cost(databases.commits_beside_other_databases, (5, 50), listed_databases=flat(0)),
+
+    # Commands; 1,000 INSERTs are read ahead.
+    Cost(commands.sql_with_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
+    Cost(commands.verbose_sql_with_a_dump, DUMPS, requests=linear(0.003, plus=10), **ONE_COMMIT),
+    Cost(commands.shell_with_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
+    Cost(commands.shell_that_reads_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
+    Cost(commands.undo_beside_an_untouched_table, DUMPS, compared_rows=flat(10)),
+
+    # Parsing in the client
+    Cost(parsing.add_a_column, (10, 100), tokens=linear(18, plus=200), definition_scans=flat(14)),
+    Cost(parsing.different_updates_in_a_migration, (10, 100), tokens=linear(20)),
+    Cost(parsing.equal_updates_in_a_migration, (10, 100), tokens=flat(0)),
+    Cost(parsing.insert_rows_with_nulls, DUMPS, tokens=linear(0.01, plus=10)),
 ]
 # fmt: on
 
