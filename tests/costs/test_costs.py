@@ -122,11 +122,11 @@ COSTS_IN_MEMBERS = [
     Cost(writers.bulk_commits, CLIENTS, requests=linear(1), entries=linear(1), rounds=flat(1)),
     Cost(databases.commits_beside_other_databases, (5, 50), listed_databases=flat(0)),
 
-    # Commands; 1,000 INSERTs are read ahead.
-    Cost(commands.sql_with_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
-    Cost(commands.verbose_sql_with_a_dump, DUMPS, requests=linear(0.003, plus=10), **ONE_COMMIT),
-    Cost(commands.shell_with_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
-    Cost(commands.shell_that_reads_a_dump, DUMPS, requests=linear(0.002, plus=8), **ONE_COMMIT),
+    # Commands; 1,000 INSERTs are read ahead. A busy member ends some requests early.
+    Cost(commands.sql_with_a_dump, DUMPS, requests=linear(0.002, plus=13), **ONE_COMMIT),
+    Cost(commands.verbose_sql_with_a_dump, DUMPS, requests=linear(0.003, plus=16), **ONE_COMMIT),
+    Cost(commands.shell_with_a_dump, DUMPS, requests=linear(0.002, plus=13), **ONE_COMMIT),
+    Cost(commands.shell_that_reads_a_dump, DUMPS, requests=linear(0.002, plus=13), **ONE_COMMIT),
     Cost(commands.undo_beside_an_untouched_table, DUMPS, compared_rows=flat(10)),
 
     # Parsing in the client

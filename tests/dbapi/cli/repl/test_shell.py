@@ -319,3 +319,12 @@ def test_import_command_accepts_the_options_of_load(pipe, tmp_path):
     assert "2.5" in done.stdout, done.stderr
     assert "the table begins in line 2" in pipe(f".import '{file}' others").stderr
     assert "Usage: .import [OPTIONS] FILE TABLE" in pipe(f".import '{file}'").stderr
+
+
+def test_read_shows_each_insert_up_to_the_one_that_fails(terminal, tmp_path):
+    inserts = "".join(f"INSERT INTO t VALUES ({n % 7});\n" for n in range(10))
+    (path := tmp_path / "dump.sql").write_text(f"BEGIN;\nCREATE TABLE t (a UNIQUE);\n{inserts}")
+    terminal.enter(f".read {path}")
+    shown = terminal.see(r"UNIQUE constraint failed.*in line 10 of")
+    assert shown.count("Query OK, 1 row affected") == 7
+    assert "28" in terminal.ask("SELECT sum(a + 1) FROM t;")
