@@ -1,9 +1,8 @@
-"""Applies the batches of a load exactly once, and resumes a load that was interrupted.
+"""Applies the transactions of a load exactly once, and resumes a load that was interrupted.
 
-Each batch is a transaction, which also records the progress in a table of the target. If the
-response to a COMMIT is lost, the next transaction reads there whether the batch was applied. The
-answer is final: the reader holds the write lock, and the Raft log is ordered, so that the older
-COMMIT cannot be applied later.
+Each transaction also records the progress in a table of the target. If the response to a COMMIT is
+lost, the next transaction reads there whether it was applied. The answer is final: the reader holds
+the write lock, and the Raft log is ordered, so that the older COMMIT cannot be applied later.
 
 `loading.restore` loads databases and scripts with this, and `cli.csv_load` CSV files.
 """
@@ -12,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from dqlite_dbapi.core.batch.executemany import execute_many
 from dqlite_dbapi.core.executor import Executor
@@ -20,7 +19,7 @@ from dqlite_dbapi.core.rows import RowBuffer
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.protocol.backoff import Retries, draw
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.sql.statement import Kind, lookup
 from dqlite_dbapi.util.escaping import get_logger
 
 T = TypeVar("T")
@@ -29,7 +28,7 @@ _BEGIN = lookup("BEGIN IMMEDIATE")
 _HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
 #: Rows of the source that are read before other tasks of the event loop may run.
 YIELD_EVERY = 1000
-#: Seconds that one transaction may take, with failovers.
+#: Seconds for which a transaction is retried after its first failure.
 DEADLINE = 60.0
 
 
@@ -55,17 +54,6 @@ class StateTable(NamedTuple):
     key: tuple[str, ...] = ()
 
 
-class HashingReader(Protocol):
-    """Reads the items of a source in the same order each time, and hashes them."""
-
-    @property
-    def state(self) -> LoadState:
-        """The progress after all items that were read so far."""
-
-    def skip(self, count: int) -> int:
-        """Read up to `count` items without using them, and return how many there were."""
-
-
 class ResumableLoad:
     """The transactions of one load. It needs a connection of its own, with autocommit."""
 
@@ -77,7 +65,11 @@ class ResumableLoad:
         deadline: float = DEADLINE,
     ) -> None:
         """`conflict` makes the error for a record that another load has changed."""
-        self._executor = executor
+        self.executor = executor
+        # The time of an index, a count or a check follows from the data. So `timeout` only limits
+        # how long the leader may fail to confirm that a statement is running.
+        executor.is_timeout_set = False
+        executor.long_kinds |= {Kind.READ, Kind.WRITE, Kind.PRAGMA}
         self._record = record
         self._conflict = conflict
         self._deadline = deadline
@@ -97,42 +89,46 @@ class ResumableLoad:
         rows = yield from self.query(record.read, record.key)
         return LoadState(*rows[0]) if rows else None
 
-    def resume(self, reader: HashingReader, state: LoadState) -> Flow[bool]:
-        """Skip the items up to the recorded `state`. Return False if the source has changed."""
-        while (missing := state.position - reader.state.position) > 0:
-            if not reader.skip(min(YIELD_EVERY, missing)):
-                break
-            yield Sleep(0)  # lets other tasks run
+    def resume(self, state: LoadState) -> None:
+        """Continue from the recorded `state`."""
         self._committed = state
-        return reader.state == state
 
-    def advance(self, state: LoadState | None, job: Callable[[], Flow[None]]) -> Flow[None]:
-        """Apply `job` exactly once, and record `state` with it. For None, `job` removes the record.
+    def advance(
+        self,
+        job: Callable[[], Flow[LoadState | None]],
+        prepare_retry: Callable[[], Flow[None]] | None = None,
+    ) -> Flow[None]:
+        """Apply `job` exactly once, and record the state that it returns; None if it removes that.
 
         Raises the error of `conflict` if another load has changed the record.
         """
+        attempted: list[LoadState | None] = []
 
-        def unless_applied() -> Flow[None]:
+        def unless_applied() -> Flow[LoadState | None]:
             stored = yield from self.recorded()
-            if stored == state:
-                return  # the last attempt was applied; only its response was lost
+            if stored in attempted:
+                return stored  # that attempt was applied; only its response was lost
             if stored != self._committed:
                 raise self._conflict()
 
-            yield from job()
+            state = yield from job()
             if state is not None:
                 yield from self.execute(self._record.write, (*state, *self._record.key))
+            attempted.append(state)
+            return state
 
-        yield from self.transaction(unless_applied)
-        self._committed = state
+        self._committed = yield from self.transaction(unless_applied, prepare_retry)
 
-    def transaction(self, job: Callable[[], Flow[T]]) -> Flow[T]:
+    def transaction(
+        self, job: Callable[[], Flow[T]], prepare_retry: Callable[[], Flow[None]] | None = None
+    ) -> Flow[T]:
         """Run `job` in a write transaction, and repeat it until it is certainly committed.
 
         `job` must first check what is done already, as it may run again after an unknown outcome.
+        `prepare_retry` runs before each repetition, without the write lock.
         """
-        executor = self._executor
-        attempts = Retries(time.monotonic() + self._deadline, time.monotonic, draw)
+        executor = self.executor
+        attempts = None
         while True:
             try:
                 yield from executor.execute(_BEGIN, ())
@@ -141,24 +137,28 @@ class ResumableLoad:
                 return value
             except Error as error:
                 yield from executor.rollback()
+                now = time.monotonic
+                attempts = attempts or Retries(now() + self._deadline, now, draw)
                 pause = attempts.pause(error, is_harmless=True)
                 if pause is None:
                     raise
-                _log.info("retrying a batch after: %s", error.details)
+                _log.info("retrying a transaction after: %s", error.details)
             yield Sleep(pause)
+            if prepare_retry is not None:
+                yield from prepare_retry()
 
     def execute(self, sql: str, params: Sequence[Any] = ()) -> Flow[None]:
         """Run a statement that gives no rows."""
-        yield from self._executor.execute(lookup(sql), params)
+        yield from self.executor.execute(lookup(sql), params)
 
     def execute_many(self, sql: str, rows: Sequence[Sequence[Any]]) -> Flow[None]:
         """Run a statement once for each row."""
-        yield from execute_many(self._executor, lookup(sql), rows)
+        yield from execute_many(self.executor, lookup(sql), rows)
 
     def query(self, sql: str, params: Sequence[Any] = ()) -> Flow[list[Any]]:
         """Run a statement, and return all of its rows."""
-        reply = yield from self._executor.execute(lookup(sql), params)
+        reply = yield from self.executor.execute(lookup(sql), params)
         if not isinstance(reply, RowBuffer):
             return []
-        yield from self._executor.stream.read_rest(reply)
+        yield from self.executor.stream.read_rest(reply)
         return reply.take_all()

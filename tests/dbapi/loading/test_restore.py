@@ -91,7 +91,7 @@ def test_dump_and_restore_round_trip(copies, target, full, single, database, tmp
     assert _content_of(other) == content(full.execute)
 
 
-@pytest.mark.parametrize("columns", [1, 40, 300])
+@pytest.mark.parametrize("columns", [1, 40, 300, 2000])
 def test_wide_and_narrow_tables_are_restored(copies, target, source, columns):
     names = ", ".join(f"c{number}" for number in range(columns))
     source.execute(f"CREATE TABLE t ({names})")
