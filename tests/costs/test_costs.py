@@ -26,7 +26,16 @@ from contextlib import ExitStack
 import pytest
 from sqlalchemy.util.concurrency import greenlet_spawn
 
-from tests.costs.jobs import commands, databases, migrations, orm, parsing, scripts, writers
+from tests.costs.jobs import (
+    commands,
+    databases,
+    loads,
+    migrations,
+    orm,
+    parsing,
+    scripts,
+    writers,
+)
 from tests.costs.limits import Cost, flat, linear
 from tests.costs.sites import Pair, Site
 
@@ -43,6 +52,7 @@ ONE_UPGRADE = {"connections": flat(1), "data_entries": flat(1)}
 
 FEW, TABLES, ROWS, CLIENTS = (1, 10), (3, 30), (100, 1000), (1, 16)
 DUMPS = (300, 3000)
+LOADED = (5000, 50_000)
 
 # fmt: off
 #: These jobs run with the blocking driver and with asyncio.
@@ -121,6 +131,10 @@ COSTS_IN_MEMBERS = [
     Cost(writers.small_commits, CLIENTS, requests=linear(1), entries=flat(2), rounds=flat(2)),
     Cost(writers.bulk_commits, CLIENTS, requests=linear(1), entries=linear(1), rounds=flat(1)),
     Cost(databases.commits_beside_other_databases, (5, 50), listed_databases=flat(0)),
+    Cost(loads.restore_with_indexes, LOADED, requests=linear(1 / 500, plus=60), replicated_bytes=linear(500)),
+    Cost(loads.restore_with_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
+    Cost(loads.restore_without_rowid, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
+    Cost(loads.csv_into_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
 
     # Commands; 1,000 INSERTs are read ahead. A busy member ends some requests early.
     Cost(commands.sql_with_a_dump, DUMPS, requests=linear(0.002, plus=13), **ONE_COMMIT),
