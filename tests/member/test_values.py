@@ -94,7 +94,7 @@ def test_a_row_that_gets_no_memory_fails_its_statement(interposer, database, siz
     with (
         LocalCluster(1, launcher=interposer.launcher, statement_memory=16 << 20) as cluster,
         RawClient(cluster.addresses[0], database) as client,
-        interposer("no memory", 4 << 20),  # for the response
+        interposer("no memory", 92 << 15),  # the response: 3 MB, rounded up to 32 KiB
     ):
         client.execute("CREATE TABLE t (a)")
         for sql in ("SELECT zeroblob(?), 1", "INSERT INTO t VALUES (1) RETURNING zeroblob(?)"):

@@ -7,6 +7,7 @@
 #include "tunnels.h"
 
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/param.h>
 
 /* A uv_write() of libdqlite, whose bytes stay valid until `done` is called. */
@@ -362,6 +363,20 @@ int __wrap_uv_write(uv_write_t *request, uv_stream_t *stream, const uv_buf_t par
 	int rc = add_write(t, request, parts, count, done);
 	unlock(t);
 	return rc;
+}
+
+size_t unsent_bytes(uv_stream_t *stream)
+{
+	int socket = -1, in_system = 0;
+	uv_fileno((uv_handle_t *)stream, &socket);
+	ioctl(socket, TIOCOUTQ, &in_system);
+	size_t bytes = (size_t)in_system + uv_stream_get_write_queue_size(stream);
+	struct tunnel *t = lock_stream(stream);
+	if (t != NULL) {
+		bytes += t->unsealed;
+		unlock(t);
+	}
+	return bytes;
 }
 
 /* --- the end -------------------------------------------------------------------------------------- */

@@ -161,6 +161,7 @@ static const struct {
 	{ "dqlite_disconnect", 1, disconnect },
 	{ "dqlite_files", 0, list_files },
 	{ "dqlite_id", 0, id },
+	{ "dqlite_messages", 0, describe_messages },
 	{ "dqlite_part", 2, read_part },
 	{ "dqlite_profile", 0, show_profile },
 	{ "dqlite_replication", 0, describe_replication },
