@@ -13,6 +13,8 @@
 | `compared_rows` | rows of the tables that `undo` compares |
 | `tokens` | tokens that the client makes of SQL text |
 | `definition_scans` | passes over all clauses of a table's definition |
+| `buffer_bytes` | a member's buffers for large messages |
+| `cache_bytes` | the size to which SQLite's own cache of a connection may grow |
 
 A limit has to be less than twice its count at the largest size, so that a doubling fails.
 """
@@ -30,6 +32,7 @@ from tests.costs.jobs import (
     commands,
     databases,
     loads,
+    memory,
     migrations,
     orm,
     parsing,
@@ -135,6 +138,9 @@ COSTS_IN_MEMBERS = [
     Cost(loads.restore_with_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
     Cost(loads.restore_without_rowid, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
     Cost(loads.csv_into_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
+    Cost(memory.uploads_that_wait_for_the_write_lock, (4, 16), buffer_bytes=flat(10**7)),
+    Cost(memory.connections_after_a_large_value, (2, 20), buffer_bytes=flat(7 << 20)),
+    Cost(memory.scan_with_a_large_cache_size, (64, 4000), cache_bytes=flat(2 << 20)),
 
     # Commands; 1,000 INSERTs are read ahead. A busy member ends some requests early.
     Cost(commands.sql_with_a_dump, DUMPS, requests=linear(0.002, plus=13), **ONE_COMMIT),
