@@ -43,24 +43,27 @@ static const char *find_other_page(uint64_t index, uint32_t offset)
 	return find_page(index % OLD_ENTRIES + 1, offset);
 }
 
-/* Make a page from an old one, or from zeros. Some references lead nowhere. Return the most bytes that its delta may take. */
-static size_t make_page(char *page, struct page_reference *old)
+/* Make a page from an old one, or from zeros. Return the most bytes that its delta may take. */
+static size_t make_page(char *page, struct page_change *change)
 {
-	*old = (struct page_reference){ below(INDEX + 1), below(OLD_SIZE) };
-	const char *found = old->distance == 0 || old->distance == INDEX ? NULL : find_page(INDEX - old->distance, old->offset);
+	*change = (struct page_change){ .old = { below(INDEX), below(OLD_SIZE - PAGE + 1) } };
+	bool has_old = change->old.distance != 0;
 	memset(page, 0, PAGE);
-	if (found != NULL) {
-		memcpy(page, found, PAGE);
+	if (has_old) {
+		memcpy(page, find_page(INDEX - change->old.distance, change->old.offset), PAGE);
 	}
-	if (below(5) == 0) {
+	if (below(4) == 0) {
 		randomize(page, PAGE);
+		change->blocks = has_old ? UINT64_MAX : 0;
 		return HEADER_SIZE + PAGE;
 	}
 	unsigned changes = below(8);
 	for (unsigned i = 0; i < changes; i++) {
-		page[below(PAGE)]++;
+		uint32_t at = below(PAGE);
+		page[at]++;
+		change->blocks |= (uint64_t)has_old << at / BLOCK;
 	}
-	return HEADER_SIZE + changes * 64;
+	return HEADER_SIZE + changes * BLOCK;
 }
 
 static enum outcome decode(const struct delta_source *entry, const char *delta, size_t size, page_finder *finder)
@@ -104,14 +107,14 @@ static void check_random_entry(void)
 	char *bytes = malloc(total), *delta = malloc(total);
 	randomize(bytes, head);
 	randomize(bytes + total - tail, tail);
-	struct page_reference references[MAX_PAGES];
+	struct page_change changes[MAX_PAGES];
 	size_t limit = HEADER_SIZE + head + tail;
 	for (uint32_t i = 0; i < pages; i++) {
-		limit += make_page(bytes + head + i * PAGE, &references[i]);
+		limit += make_page(bytes + head + i * PAGE, &changes[i]);
 	}
 
-	struct delta_source entry = { INDEX, bytes, total, head, pages, references };
-	size_t size = encode_delta(&entry, find_page, delta);
+	struct delta_source entry = { bytes, total, head, pages, changes };
+	size_t size = encode_delta(&entry, delta);
 	if (size == 0) {
 		assert(limit > total);
 		whole++;

@@ -105,7 +105,7 @@ static void after_sending(struct raft_io_send *send, int status)
 {
 	unsigned place;
 	if (status != 0 && find_member(send->data, &place)) {
-		forget_sent(place);
+		forget_stream(place);
 	}
 	free_backlog(send->data);
 }
@@ -165,16 +165,18 @@ static void after_reading(struct raft_io_async_work *work, int outcome)
 bool send_backlog(struct raft *r, unsigned place)
 {
 	struct follower *follower = follower_at(place);
-	if (progressState(r, place) == PROGRESS__PIPELINE) { /* else libdqlite would count its heartbeat as all entries */
-		progressToProbe(r, place);
-	}
 	raft_index next = progressNextIndex(r, place);
 	if (next == 1 || next == follower->lost) {
 		return false;
 	}
+	if (is_awaited(r, place)) {
+		hold_log(follower, false);
+		follower->needed = next - 1;
+		return true;
+	}
 	/* Segments may still have later entries that were taken back. */
 	raft_index until = member_stored();
-	if (follower->backlog != NULL || is_awaited(r, place) || next > until || !can_write_log()) {
+	if (follower->backlog != NULL || next > until || !can_write_log()) {
 		return true;
 	}
 	struct backlog *backlog = malloc(sizeof *backlog);

@@ -1,19 +1,12 @@
 /* Encodes an entry as the blocks in which its pages differ from their old versions, and decodes that (protocol.md, 7.4). */
 #include "delta_format.h"
 
-enum { BLOCKS = 64, BLOCK = PAGE / BLOCKS };
-
-/* It is followed by the entry's head, by a `page_header` and the changed blocks for each page, and by the entry's tail. */
+/* It is followed by the entry's head, by a `page_change` and the changed blocks for each page, and by the entry's tail. */
 struct delta_header {
 	uint32_t checksum; /* of the whole entry */
 	uint32_t head;     /* bytes before the pages */
 	uint32_t pages;
 	uint32_t tail;     /* bytes after them */
-};
-
-struct page_header {
-	struct page_reference old;
-	uint64_t changed; /* a bit for each block */
 };
 
 static const char zero_page[PAGE];
@@ -50,24 +43,23 @@ static void put(struct output *output, const void *bytes, size_t size)
 	output->left -= size;
 }
 
-static void encode_page(struct output *output, const char *page, const char *old_page, struct page_reference old)
+static void encode_page(struct output *output, const char *page, struct page_change change)
 {
-	struct page_header header = { .old = old };
-	for (unsigned block = 0; block < BLOCKS; block++) {
-		if (memcmp(page + block * BLOCK, old_page + block * BLOCK, BLOCK) != 0) {
-			header.changed |= bit_of(block);
+	for (unsigned block = 0; change.old.distance == 0 && block < BLOCKS; block++) {
+		if (memcmp(page + block * BLOCK, zero_page, BLOCK) != 0) {
+			change.blocks |= bit_of(block);
 		}
 	}
 
-	put(output, &header, sizeof header);
+	put(output, &change, sizeof change);
 	for (unsigned block = 0; block < BLOCKS; block++) {
-		if (header.changed & bit_of(block)) {
+		if (change.blocks & bit_of(block)) {
 			put(output, page + block * BLOCK, BLOCK);
 		}
 	}
 }
 
-size_t encode_delta(const struct delta_source *entry, page_finder *find_page, char *out)
+size_t encode_delta(const struct delta_source *entry, char *out)
 {
 	struct output output = { .next = out, .left = entry->size };
 	struct delta_header header = {
@@ -81,12 +73,7 @@ size_t encode_delta(const struct delta_source *entry, page_finder *find_page, ch
 
 	const char *next = entry->bytes + header.head;
 	for (uint32_t i = 0; i < header.pages; i++, next += PAGE) {
-		const char *old_page = find_old_page(entry->index, entry->references[i], find_page);
-		if (old_page != NULL) {
-			encode_page(&output, next, old_page, entry->references[i]);
-		} else {
-			encode_page(&output, next, zero_page, (struct page_reference){ 0, 0 });
-		}
+		encode_page(&output, next, entry->changes[i]);
 	}
 
 	put(&output, next, header.tail);
@@ -124,18 +111,18 @@ size_t decoded_size(const char *delta, size_t size)
 
 static bool decode_page(struct input *input, uint64_t index, page_finder *find_page, char *page)
 {
-	struct page_header header;
-	if (!take(input, &header, sizeof header)) {
+	struct page_change change;
+	if (!take(input, &change, sizeof change)) {
 		return false;
 	}
-	const char *old_page = find_old_page(index, header.old, find_page);
+	const char *old_page = find_old_page(index, change.old, find_page);
 	if (old_page == NULL) {
 		return false;
 	}
 
 	memcpy(page, old_page, PAGE);
 	for (unsigned block = 0; block < BLOCKS; block++) {
-		if ((header.changed & bit_of(block)) && !take(input, page + block * BLOCK, BLOCK)) {
+		if ((change.blocks & bit_of(block)) && !take(input, page + block * BLOCK, BLOCK)) {
 			return false;
 		}
 	}
