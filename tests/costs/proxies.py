@@ -106,6 +106,7 @@ class FollowerProxy(_Proxy):
         super().__init__(target)
         #: For each index: the leader's last committed entry when it first sent this one; its bytes.
         self._entries: dict[int, tuple[int, int]] = {}
+        self.sent_bytes = 0  #: of all entries, as often as they were sent
 
     @property
     def last(self) -> int:
@@ -149,6 +150,8 @@ class FollowerProxy(_Proxy):
         """Note the entries in the header of an AppendEntries, and return their sizes."""
         _, previous, _, committed, count = struct.unpack_from("<5Q", header)
         sizes = [size for (size,) in struct.iter_unpack("<12xI", header[40:][: 16 * count])]
+        if sizes:  # only one connection has entries
+            self.sent_bytes += sum(sizes)
         for index, size in enumerate(sizes, previous + 1):
             self._entries.setdefault(index, (committed, size))
         return sizes

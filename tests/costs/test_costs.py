@@ -9,6 +9,7 @@
 | `data_entries` | the same without barriers, which are empty |
 | `rounds` | rounds of replication, one after another; each waits for a network and a disk |
 | `replicated_bytes` | these entries, as the leader sends them to one follower |
+| `catch_up_bytes` | entries, as the leader sends them to a follower that is behind, with all repetitions |
 | `listed_databases` | databases in a member's listings of its files |
 | `compared_rows` | rows of the tables that `undo` compares |
 | `tokens` | tokens that the client makes of SQL text |
@@ -31,6 +32,7 @@ from sqlalchemy.util.concurrency import greenlet_spawn
 from tests.costs.jobs import (
     commands,
     databases,
+    followers,
     loads,
     memory,
     migrations,
@@ -134,6 +136,7 @@ COSTS_IN_MEMBERS = [
     Cost(writers.small_commits, CLIENTS, requests=linear(1), entries=flat(2), rounds=flat(2)),
     Cost(writers.bulk_commits, CLIENTS, requests=linear(1), entries=linear(1), rounds=flat(1)),
     Cost(databases.commits_beside_other_databases, (5, 50), listed_databases=flat(0)),
+    Cost(followers.catch_up, (150,), catch_up_bytes=linear(10_000)),
     Cost(loads.restore_with_indexes, LOADED, requests=linear(1 / 500, plus=60), replicated_bytes=linear(500)),
     Cost(loads.restore_with_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
     Cost(loads.restore_without_rowid, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import math
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.directory.file_names import TOKENS_FILE
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT, wait_for_tokens
 from tests.support.ports import reserve_port
-from tests.support.segments import last_written
+from tests.support.segments import last_written, term_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -74,6 +75,20 @@ class Scene:
             highest = max(highest, *map(memory, running))
         return highest
 
+    def write_until_level(self, connection, member):
+        """Commit small rows until a member has the one before the last, and return their number."""
+        indexes = [math.inf]
+
+        def is_level():
+            self.write(connection, 1, 100)
+            indexes.append(connection.execute("SELECT dqlite_index()").fetchone()[0])
+            with suppress(Error), Client(member.address) as client:  # it may be copying
+                return client.inspect(member.address).entries >= indexes[-2]
+            return False
+
+        wait_until(is_level, 120)
+        return len(indexes) - 1
+
     def have_all(self, connection, rows):
         """Wait until all members have compared their copies, and return whether they are right."""
         with Client(self.cluster.addresses, timeout=60) as client:
@@ -92,9 +107,12 @@ def start(interposer):
 def test_memory_is_limited_while_a_follower_takes_nothing(start, fault):
     scene = start()
     db = scene.open()
-    with fault(scene, scene.followers[0]):
+    slow, term = scene.followers[0], term_of(*scene.cluster.members)
+    with fault(scene, slow):
         assert scene.write(db, 220, MB) <= MAX_MEMORY
-    assert scene.have_all(db, 220)
+    rows = 220 + scene.write_until_level(db, slow)
+    assert scene.have_all(db, rows)
+    assert term_of(*scene.cluster.members) == term
 
 
 def test_memory_is_limited_while_30_databases_wait_for_a_quorum(start):

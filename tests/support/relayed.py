@@ -47,14 +47,15 @@ def _shut_down(*sockets: socket.socket) -> None:
 class Relayed(ExitStack):
     """The members 1 to 3, each with options of its own. Clients always get through.
 
-    Messages wait on the links in `held`, and take the seconds in `delays`. `carried` counts the
-    pieces that each link has passed on.
+    Messages wait on the links in `held`, and take the seconds in `delays`. `rates` limits links to
+    so many bytes a second. `carried` counts the pieces that each link has passed on.
     """
 
     def __init__(self, directory: Path, *options: dict[str, Any]) -> None:
         super().__init__()
         self.held: set[Link] = set()
         self.delays: dict[Link, float] = {}
+        self.rates: dict[Link, float] = {}
         self.carried: Counter[Link] = Counter()
         self.members: dict[int, Node] = {}
         with ExitStack() as stack:
@@ -87,6 +88,7 @@ class Relayed(ExitStack):
         """Let all messages pass at once."""
         self.held.clear()
         self.delays.clear()
+        self.rates.clear()
 
     def leader_of(self, number: int) -> int:
         """Return the id of the leader that a member knows, or 0."""
@@ -162,6 +164,8 @@ class Relayed(ExitStack):
                         link, 0
                     ):
                         time.sleep(0.005)
+                    if rate := self.rates.get(link):
+                        time.sleep(len(data) / rate)
                     self.carried[link] += 1
                 target.sendall(data)
         _shut_down(target)

@@ -37,9 +37,9 @@ bool is_receiving(const struct follower *follower)
 	return lacks_large_message(follower) && now_ms() - follower->heard_at < (long long)(follower->transit.size / BYTES_PER_MS);
 }
 
-bool is_silenced(const struct raft *r, const struct follower *follower)
+bool is_silent(const struct raft *r, const struct follower *follower)
 {
-	return is_receiving(follower) && now_ms() - follower->heard_at > MISSED_HEARTBEATS * r->heartbeat_timeout;
+	return now_ms() - follower->heard_at > MISSED_HEARTBEATS * r->heartbeat_timeout;
 }
 
 /* Without an answer first, there would be no side link, and a member that has restarted would not know its leader. */

@@ -423,10 +423,11 @@ class OneOfThree(Situation):
     members = 3
 
     def resume(self, stage: Stage) -> None:
+        options = self.options(stage)
         if stage.is_staggered:
-            stage.start(*(each for each in range(3) if each not in stage.watched))
+            stage.start(*(each for each in range(3) if each not in stage.watched), **options)
             stage.leader()
-        stage.start(*(each for each in range(3) if each not in stage.members))
+        stage.start(*(each for each in range(3) if each not in stage.members), **options)
 
 
 class TakingBack(OneOfThree):
@@ -469,6 +470,25 @@ class Copying(OneOfThree):
             stage.start(2)
             stage.settle()
         assert stage.has_said(f"{stage.addresses[2]} has copied")
+
+
+class CatchingUp(OneOfThree):
+    """A member returns, and gets what it has missed as deltas, at first from the leader's disk."""
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return {"kept_log": 4 << 20}
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        stage.settle()
+        stage.stop(2)
+        for _ in range(30):  # more than `kept_log`, and less than twice that
+            stage.write(80_000)
+        stage.messages.clear()
+        with stage.watch(2), stage.writing():
+            stage.start(2, **self.options(stage))
+            stage.settle()
+        assert not stage.has_said("has copied")
 
 
 class Exchanging(OneOfThree):
@@ -651,6 +671,7 @@ SITUATIONS: dict[str, Situation] = {
     "snapshot": Adopting(),
     "new-term": Electing(3),
     "take-back": TakingBack(),
+    "catch-up": CatchingUp(),
     "copy": Copying(),
     "exchange": Exchanging(),
     "rejoin": Rejoining(),
