@@ -136,7 +136,7 @@ COSTS_IN_MEMBERS = [
     Cost(writers.small_commits, CLIENTS, requests=linear(1), entries=flat(2), rounds=flat(2)),
     Cost(writers.bulk_commits, CLIENTS, requests=linear(1), entries=linear(1), rounds=flat(1)),
     Cost(databases.commits_beside_other_databases, (5, 50), listed_databases=flat(0)),
-    Cost(followers.catch_up, (150,), catch_up_bytes=linear(10_000)),
+    Cost(followers.catch_up, (15, 150), catch_up_bytes=linear(10_000)),
     Cost(loads.restore_with_indexes, LOADED, requests=linear(1 / 500, plus=60), replicated_bytes=linear(500)),
     Cost(loads.restore_with_unique_columns, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
     Cost(loads.restore_without_rowid, LOADED, requests=linear(1 / 1000, plus=60), replicated_bytes=linear(900)),
