@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
@@ -21,6 +22,10 @@ MAX_OVERHEAD = 150 * 10**6  #: bytes that a member needs at most for all but its
 MAX_DEFAULT_CACHE = 2**30
 DISK_THREADS = 4  #: threads of the pool that never run a statement
 STACK = 8 * MIB  #: of each thread of the pool; the limits of a process count it, used or not
+PYTHON_STACK = 2 * MIB  #: of each thread of Python, under such a limit
+#: Of the threads outside the pool: the event loop and two more in C, and about 16 in Python.
+OTHER_STACKS = 3 * STACK + 16 * PYTHON_STACK
+UNLIMITED = 2**62
 CACHE_SHARE = 0.125  #: share of the memory for the cache, by default
 STATEMENT_SHARE = 0.25  #: for one statement
 DATA_SHARE = 0.8  #: for the cache with all statements
@@ -35,8 +40,20 @@ class Budget(NamedTuple):
     statements: int
 
 
-def divide(total: int, cache_size: int | None, statement_memory: int | None) -> Budget:
-    """Divide `total` bytes as the options say. Raises NodeError if the cache cannot fit."""
+def budget_of(settings: Settings) -> Budget:
+    """Divide the memory of this process. Raises NodeError if the cache cannot fit."""
+    stacks = (statement_threads(settings) + DISK_THREADS) * STACK + OTHER_STACKS
+    heap = process_limit() - stacks
+    return divide(total_memory(), settings.cache_size, settings.statement_memory, heap)
+
+
+def divide(
+    total: int, cache_size: int | None, statement_memory: int | None, heap: int = UNLIMITED
+) -> Budget:
+    """Divide `total` bytes as the options say. Raises NodeError if the cache cannot fit.
+
+    `heap`: the bytes that the process's limit leaves beside the stacks of its threads.
+    """
     default = max(min(int(total * CACHE_SHARE), MAX_DEFAULT_CACHE) // MIB * MIB, MIN_CACHE)
     limit = max(total - MAX_OVERHEAD, default)
     size = cache_size or _cache_of_environment() or default
@@ -49,7 +66,7 @@ def divide(total: int, cache_size: int | None, statement_memory: int | None) -> 
             " ulimit -d, ulimit -v)",
         )
 
-    for_data = min(int(total * DATA_SHARE), total - MAX_OVERHEAD)
+    for_data = min(int(total * DATA_SHARE), min(total, heap) - MAX_OVERHEAD)
     statements = max(for_data - size, int(total * CACHE_SHARE))
     return Budget(size, statement_memory or int(total * STATEMENT_SHARE), statements)
 
@@ -59,6 +76,12 @@ def statement_threads(settings: Settings) -> int:
     fit = max(int(process_limit() * STACK_SHARE) // STACK - DISK_THREADS, DISK_THREADS)
     wanted = settings.statement_threads
     return wanted if settings.pool_threads else min(wanted, fit)
+
+
+def limit_python_stacks() -> None:
+    """Give new threads of Python small stacks, if a limit of the process counts them."""
+    if process_limit() < UNLIMITED:
+        threading.stack_size(PYTHON_STACK)
 
 
 def _cache_of_environment() -> int | None:
@@ -80,7 +103,7 @@ def total_memory() -> int:
 def process_limit() -> int:
     """Return the bytes that this process may map, whether it uses them or not."""
     limits = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    return min((each for each in limits if each > 0), default=2**62)
+    return min((each for each in limits if each > 0), default=UNLIMITED)
 
 
 def measure() -> Iterator[tuple[int, int]]:

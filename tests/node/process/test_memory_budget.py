@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import closing
+from pathlib import Path
+
 import pytest
 
-from dqlite_node import NodeError, NodeStartError
+import dqlite_dbapi
+from dqlite_node import LocalCluster, NodeError, NodeStartError
 from dqlite_node.process import memory_budget
 from dqlite_node.process.memory_budget import CACHE_VARIABLE, MIB, divide
 
@@ -24,6 +29,27 @@ def test_default_cache_size_depends_on_total_memory(total, cache):
 def test_statement_memory_is_what_remains_after_the_cache():
     assert divide(1000 * MIB, 300 * MIB, None) == (300 * MIB, 250 * MIB, 500 * MIB)
     assert divide(10_000 * MIB, 9000 * MIB, 20 * MIB) == (9000 * MIB, 20 * MIB, 1250 * MIB)
+
+
+def test_statements_get_only_what_the_stacks_leave():
+    whole = divide(512 * MIB, None, None)
+    beside_stacks = divide(512 * MIB, None, None, heap=362 * MIB)
+    assert beside_stacks == whole._replace(statements=whole.statements - 150 * MIB)
+
+
+def test_budget_covers_the_stacks_of_a_member_under_a_process_limit():
+    limit = ["prlimit", f"--data={512 * MIB}"]
+    with LocalCluster(1, secret="hush" * 8, launcher=limit) as cluster:
+        with closing(
+            dqlite_dbapi.connect(cluster.addresses, "app", **cluster.client_options)
+        ) as db:
+            db.execute("CREATE TABLE t (a)")  # starts the pool
+        status = Path(f"/proc/{cluster.members[0].pid}/status").read_text()
+    mapped, used = (
+        int(re.search(rf"{name}:\s+(\d+)", status)[1]) for name in ("VmData", "RssAnon")
+    )
+    pool = 12 * memory_budget.STACK
+    assert pool < (mapped - used) * 1024 < pool + memory_budget.OTHER_STACKS
 
 
 def test_cache_size_option_overrides_the_environment(monkeypatch):
