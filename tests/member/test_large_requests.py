@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from select import select
 
 import pytest
 
@@ -171,6 +172,22 @@ def test_request_does_not_wait_until_all_stalled_ones_before_it_have_had_their_t
     wait_until(lambda: crowd.messages()["waiting"] > 40)
     crowd.db.execute(STORE, [VALUE])
     assert crowd.messages()["waiting"] > 0
+
+
+@pytest.mark.parametrize("small", [None], ids=["open"], indirect=True)
+def test_time_on_a_slow_link_is_not_taken_from_the_wait_for_the_write_lock(crowd):
+    slow, hasty = crowd.raw(patience=2000), crowd.raw(patience=300)
+    crowd.db.execute("BEGIN IMMEDIATE")
+    slow.socket.sendall(UPLOAD[:HEAD])
+    crowd.wait_for(arriving=1)
+    with pytest.raises(Refused):  # the link has now taken longer than the patience
+        crowd.raw(patience=2000).execute(STORE, "small")
+
+    hasty.send(Request.EXEC_SQL, 0, STORE, ("small",))
+    slow.socket.sendall(UPLOAD[HEAD:])
+    with pytest.raises(Refused, match="database is locked"):
+        slow.read()
+    assert select([hasty.socket], [], [], 0)[0], "the slow client was refused first"
 
 
 def _leave_unread(crowd, size):
