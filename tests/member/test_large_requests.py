@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from select import select
+from threading import Event
 
 import pytest
 
@@ -188,6 +189,24 @@ def test_time_on_a_slow_link_is_not_taken_from_the_wait_for_the_write_lock(crowd
     with pytest.raises(Refused, match="database is locked"):
         slow.read()
     assert select([hasty.socket], [], [], 0)[0], "the slow client was refused first"
+
+
+def test_uploads_over_slow_links_do_not_wait_for_each_other(crowd):
+    is_fast = Event()
+
+    def upload(client):
+        for start in range(0, len(UPLOAD), 1 << 15):
+            client.socket.sendall(UPLOAD[start : start + (1 << 15)])
+            is_fast.wait(0.2)
+        with suppress(Refused):  # on a busy machine, it can seem to have stalled
+            return client.read()
+
+    uploads = crowd.threads.map(upload, [crowd.raw() for _ in range(5 * IN_MEMORY)])
+    try:
+        wait_until(lambda: crowd.messages()["arriving"] > IN_MEMORY, 60)
+    finally:
+        is_fast.set()
+    assert sum(each is not None for each in uploads) == crowd.stored()
 
 
 def _leave_unread(crowd, size):
