@@ -227,6 +227,12 @@ def test_client_that_does_not_read_is_disconnected_when_others_need_the_memory(c
     crowd.wait_for(bytes=0)
 
 
+def test_modest_request_does_not_wait_for_large_results(crowd):
+    _leave_unread(crowd, 30 << 20)
+    crowd.connect(busy_timeout=0).execute(STORE, [bytes(300_000)])
+    assert crowd.messages()["bytes"] >= 30 << 20
+
+
 def test_write_whose_result_finds_no_room_is_rolled_back(crowd):
     crowd.db.execute("BEGIN IMMEDIATE")
     with pytest.raises(OperationalError, match="too little memory for the result"):
