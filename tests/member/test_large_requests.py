@@ -30,14 +30,13 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 UPLOAD = encode(Request.EXEC_SQL, 0, STORE, (VALUE,))
 HEAD = 1000  # bytes of it, after which a client stalls
-also_without_a_secret = pytest.mark.parametrize(
-    "small", [SECRET, None], ids=["secret", "open"], indirect=True
-)
+# Not None for the secret: pytest would take that for no parameter, and reuse the other member.
+also_without_a_secret = pytest.mark.parametrize("small", ["secret", "open"], indirect=True)
 
 
 @pytest.fixture(scope="module")
 def small(request):
-    with small_cluster(getattr(request, "param", SECRET)) as cluster:
+    with small_cluster(None if getattr(request, "param", "") == "open" else SECRET) as cluster:
         yield cluster
 
 
@@ -175,7 +174,7 @@ def test_request_does_not_wait_until_all_stalled_ones_before_it_have_had_their_t
     assert crowd.messages()["waiting"] > 0
 
 
-@pytest.mark.parametrize("small", [None], ids=["open"], indirect=True)
+@pytest.mark.parametrize("small", ["open"], indirect=True)
 def test_time_on_a_slow_link_is_not_taken_from_the_wait_for_the_write_lock(crowd):
     slow, hasty = crowd.raw(patience=2000), crowd.raw(patience=300)
     crowd.db.execute("BEGIN IMMEDIATE")
