@@ -70,9 +70,16 @@ class Crowd(ExitStack):
 
     def fill(self, count: int = IN_MEMORY + 2) -> list[Future[Any]]:
         """Begin uploads, which `db` must keep from running, and wait until they fill the room."""
-        clients = [self.connect() for _ in range(count)]
-        uploads = [self.threads.submit(each.execute, STORE, [VALUE]) for each in clients]
-        wait_until(lambda: self.messages()["bytes"] > IN_MEMORY * len(VALUE), 60)
+        uploads: list[Future[Any]] = []
+
+        def have_arrived() -> bool:
+            found = self.messages()
+            least = min(len(uploads), IN_MEMORY) * len(VALUE)
+            return found["bytes"] > least and not found["arriving"]
+
+        for _ in range(count):  # one by one, since an upload that arrives slowly lets others in
+            uploads.append(self.threads.submit(self.connect().execute, STORE, [VALUE]))
+            wait_until(have_arrived, 60, failure=self.messages)
         self.wait_for(waiting=count - IN_MEMORY, arriving=0)
         return uploads
 
