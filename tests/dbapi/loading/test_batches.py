@@ -13,6 +13,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import OperationalError
 from dqlite_dbapi.cli.csv_load.loader import import_csv
+from dqlite_dbapi.loading.resumable import ResumableLoad
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import restore
 from dqlite_node import LocalCluster
@@ -43,6 +44,10 @@ def run(target, sql):
     with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
         cursor = connection.execute(sql)
         return cursor.fetchall() if cursor.description else None
+
+
+def waiting_writers(client, target):
+    return sum(lock.waiting for lock in client.write_locks() if lock.database == target.database)
 
 
 def transactions(function, target, source, **options):
@@ -92,17 +97,12 @@ def test_a_transaction_ends_early_for_a_writer_that_waits(single, target, source
     fill(source, KEYED, 9000)
     writes = []
 
-    def waiting():
-        return sum(
-            lock.waiting for lock in client.write_locks() if lock.database == target.database
-        )
-
     def queue_writer():
         """Called while the source is read, so also while a transaction is open."""
         if not writes and any(lock.database == target.database for lock in client.write_locks()):
             patient = parse(target, busy_timeout=60, timeout=120)
             writes.append(pool.submit(run, patient, "CREATE TABLE n AS SELECT count(*) FROM t"))
-            wait_until(waiting)
+            wait_until(lambda: waiting_writers(client, target))
 
     with dqlite_dbapi.Client(single.addresses) as client, ThreadPoolExecutor(1) as pool:
         source.set_progress_handler(queue_writer, 500)
@@ -110,6 +110,62 @@ def test_a_transaction_ends_early_for_a_writer_that_waits(single, target, source
         writes[0].result()
     [(count,)] = run(target, "SELECT * FROM n")
     assert count < 5 * BATCH  # else the third transaction would end at about 8,000
+
+
+def csv_commits(target, tmp_path, schema, monkeypatch):
+    """Load 9 MB into a table with a key, and return the rows of each transaction."""
+    file = tmp_path / "t.csv"
+    file.write_text("id,v\n" + "".join(f"k{n},{'v' * 990}\n" for n in range(9000)), "ascii")
+    with closing(dqlite_dbapi.connect(target)) as connection:
+        connection.executescript(schema)
+
+    seen = [0]
+    advance = ResumableLoad.advance
+
+    def counting(load, *arguments):
+        yield from advance(load, *arguments)
+        seen.append(load.state.position)
+
+    monkeypatch.setattr(ResumableLoad, "advance", counting)
+    assert import_csv(target, file, "t").rows == 9000
+    return [after - before for before, after in pairwise(seen)]
+
+
+@pytest.mark.parametrize(
+    ("other_data", "seconds", "grows"),
+    [
+        ("", 1e-9, True),
+        ("CREATE TABLE other (a)", 1e9, True),
+        ("CREATE TABLE other (a)", 1e-9, False),
+        ("INSERT INTO t VALUES ('earlier', 'row')", 1e-9, False),
+    ],
+)
+def test_beside_other_data_a_csv_load_grows_only_while_its_transactions_are_short(
+    target, tmp_path, monkeypatch, other_data, seconds, grows
+):
+    monkeypatch.setattr("dqlite_dbapi.loading.batches._MAX_HOLD", seconds)
+    sizes = csv_commits(target, tmp_path, f"{KEYED}; {other_data}", monkeypatch)
+    assert (max(sizes) > BATCH) == grows
+
+
+def test_beside_other_data_a_csv_load_gives_way_to_a_writer_at_once(
+    single, target, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("dqlite_dbapi.loading.batches._MAX_HOLD", 1e9)
+    patient = parse(target, busy_timeout=60, timeout=120)
+    execute_many = ResumableLoad.execute_many
+    writes = []
+
+    def with_a_waiting_writer(load, *arguments):
+        yield from execute_many(load, *arguments)
+        writes.append(pool.submit(run, patient, "INSERT INTO other VALUES (1)"))
+        wait_until(lambda: waiting_writers(client, target))
+
+    monkeypatch.setattr(ResumableLoad, "execute_many", with_a_waiting_writer)
+    with dqlite_dbapi.Client(single.addresses) as client, ThreadPoolExecutor(1) as pool:
+        sizes = csv_commits(target, tmp_path, f"{KEYED}; CREATE TABLE other (a)", monkeypatch)
+    assert max(sizes) < BATCH
+    assert [write.exception() for write in writes] == [None] * len(sizes)
 
 
 # -- interruptions
