@@ -14,6 +14,7 @@ import dqlite_dbapi
 from dqlite_dbapi import OperationalError
 from dqlite_dbapi.cli.csv_load.loader import import_csv
 from dqlite_dbapi.loading.resumable import ResumableLoad
+from dqlite_dbapi.loading.sqlite_source import Table
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import restore
 from dqlite_node import LocalCluster
@@ -303,3 +304,13 @@ def test_an_index_that_takes_longer_than_a_time_limit_is_restored(source, of_mem
         assert restore(parse(cluster.addresses, "app", **of_client), source).rows == 220
         found = run(parse(cluster.addresses, "app"), "SELECT name FROM pragma_index_list('t')")
     assert found == [("i",)]
+
+
+def test_a_refused_index_is_restored_if_reading_its_table_takes_too_long_too(source, monkeypatch):
+    monkeypatch.setattr(Table, "compare", "SELECT slow(a), v FROM t NOT INDEXED")
+    source.create_function("slow", 1, lambda _seconds: None, deterministic=True)
+    source.executescript("CREATE TABLE t (a, v); CREATE INDEX i ON t (slow(a))")
+    source.executemany("INSERT INTO t VALUES (0.01, randomblob(30000))", [()] * 150)
+    functions = ["slow/1/deterministic=time:sleep"]
+    with LocalCluster(1, functions=functions, statement_timeout=1) as cluster:
+        assert restore(parse(cluster.addresses, "app"), source).rows == 150
