@@ -13,6 +13,8 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import OperationalError
 from dqlite_dbapi.cli.csv_load.loader import import_csv
+from dqlite_dbapi.errors import SQLITE_FULL
+from dqlite_dbapi.loading.restore import Loader
 from dqlite_dbapi.loading.resumable import ResumableLoad
 from dqlite_dbapi.loading.sqlite_source import Table
 from dqlite_dbapi.options import parse
@@ -268,6 +270,21 @@ def test_a_refused_index_is_created_before_the_rows_and_that_resumes(copies, lim
     assert copies.restore(limited, source, check=True).resumed
     assert run(limited, "SELECT count(id) FROM t INDEXED BY by_id") == [(3000,)]
     assert run(limited, "SELECT * FROM other") == [("kept",)]
+
+
+def test_a_full_disk_at_an_index_keeps_the_rows_for_a_resume(target, source, monkeypatch):
+    def refuse(_loader, _batch):
+        raise OperationalError("the index is too large; free up space there", code=SQLITE_FULL)
+
+    def fill_disk(done, total):
+        if done == total:
+            monkeypatch.setattr(Loader, "_run", refuse)
+
+    with pytest.raises(OperationalError, match="free up space"):
+        restore(target, fill(source, INDEXED, 3000), progress=fill_disk)
+    assert run(target, "SELECT count(*) FROM t") == [(3000,)]
+    monkeypatch.undo()
+    assert restore(target, source, check=True).resumed
 
 
 @pytest.mark.parametrize(
