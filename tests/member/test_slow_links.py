@@ -153,6 +153,28 @@ def test_a_leader_steps_down_if_its_entry_does_not_arrive(three, database, kinds
             three.mend()
 
 
+def test_a_leader_steps_down_if_its_entry_sticks_on_each_new_connection(three, database):
+    """As on a path that loses large packets, whose connections end after `peer_timeout`."""
+    links, probed = {Link(1, 2, MAIN), SLOW}, Link(1, 3, SIDE)
+
+    def commit():
+        with suppress(Refused, Error):
+            client.execute("COMMIT")
+
+    with RawClient(three.addresses[0], database) as client, ThreadPoolExecutor(1) as pool:
+        with suppress(Refused):  # a busy machine has caused an election
+            client.execute(f"BEGIN; INSERT INTO t VALUES (0, randomblob({7 * MB}))")
+        three.narrow |= links
+        try:
+            pool.submit(commit)
+            enough = three.carried[probed] + 2
+            wait_until(lambda: three.carried[probed] >= enough or three.leader_of(1) != 1, 60)
+            three.disconnect(*links)
+            wait_until(lambda: three.leader_of(1) != 1, 60)
+        finally:
+            three.mend()
+
+
 def test_a_leader_that_is_elected_again_has_the_log_that_a_member_lacks(three, database, caplog):
     """The member lacks six times `kept_log`, beside the entries that are under way."""
     caplog.set_level(logging.INFO, "dqlite_node")

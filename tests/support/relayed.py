@@ -48,7 +48,8 @@ class Relayed(ExitStack):
     """The members 1 to 3, each with options of its own. Clients always get through.
 
     Messages wait on the links in `held`, and take the seconds in `delays`. `rates` limits links to
-    so many bytes a second. `carried` counts the pieces that each link has passed on.
+    so many bytes a second. A link in `narrow` sticks at its first piece of more than 1,400 bytes.
+    `carried` counts the pieces that each link has passed on.
     """
 
     def __init__(self, directory: Path, *options: dict[str, Any]) -> None:
@@ -56,8 +57,10 @@ class Relayed(ExitStack):
         self.held: set[Link] = set()
         self.delays: dict[Link, float] = {}
         self.rates: dict[Link, float] = {}
+        self.narrow: set[Link] = set()
         self.carried: Counter[Link] = Counter()
         self.members: dict[int, Node] = {}
+        self._sources: dict[Link, socket.socket] = {}
         with ExitStack() as stack:
             for number, own in zip(IDS, options, strict=True):
                 outer = stack.enter_context(listener())
@@ -84,11 +87,16 @@ class Relayed(ExitStack):
         """Hold back what the first member of each pair sends to the second."""
         self.held |= {Link(*pair, kind) for pair in pairs for kind in kinds}
 
+    def disconnect(self, *links: Link) -> None:
+        """End the present connections of these links. Their senders make new ones."""
+        _shut_down(*(self._sources[link] for link in links))
+
     def mend(self) -> None:
         """Let all messages pass at once."""
         self.held.clear()
         self.delays.clear()
         self.rates.clear()
+        self.narrow.clear()
 
     def leader_of(self, number: int) -> int:
         """Return the id of the leader that a member knows, or 0."""
@@ -128,6 +136,7 @@ class Relayed(ExitStack):
                 sender, first, previous = struct.unpack(f"<16xQ{8 * size - 8}xQ16xQ", start)
                 is_side = first == raft.APPEND_ENTRIES and previous >= raft.LEAST_PROBE
                 link = Link(sender, number, SIDE if is_side else MAIN)
+                self._sources[link] = source
 
             answers = threading.Thread(target=self._carry, args=(target, source), daemon=True)
             answers.start()
@@ -160,8 +169,10 @@ class Relayed(ExitStack):
         with suppress(OSError):
             for received_at, data in iter(pieces.get, (0, b"")):
                 if link:
-                    while link in self.held or time.monotonic() < received_at + self.delays.get(
-                        link, 0
+                    while (
+                        link in self.held
+                        or (link in self.narrow and len(data) > 1400)
+                        or time.monotonic() < received_at + self.delays.get(link, 0)
                     ):
                         time.sleep(0.005)
                     if rate := self.rates.get(link):

@@ -4,7 +4,8 @@
  * link meanwhile (lease.c). The probes keep that voter from standing, and its answers count as contact. A leader that is cut off gets no
  * answers, and steps down as early as ever. The lease does not depend on the role being kept: it ends with the promises.
  *
- * The answers count only for as long as the message may take, so a leader whose main links are stuck steps down too.
+ * The answers count only for as long as the message may take, and until the main link breaks. So a leader whose main links are stuck
+ * steps down too.
  */
 #include "engine.h"
 #include "inside.h"
@@ -31,10 +32,19 @@ void note_transit(struct follower *follower, unsigned long long last, size_t siz
 	follower->transit.last = last;
 }
 
+/* A path that loses only large packets passes the heartbeats of each new connection. The message's time must not begin anew with them. */
+void note_broken_link(struct follower *follower)
+{
+	if (lacks_large_message(follower)) {
+		follower->transit.broken_at = now_ms();
+	}
+}
+
 /* Heartbeats follow each message, so the main link is silent for one message at most. */
 bool is_receiving(const struct follower *follower)
 {
-	return lacks_large_message(follower) && now_ms() - follower->heard_at < (long long)(follower->transit.size / BYTES_PER_MS);
+	return lacks_large_message(follower) && follower->stored_at >= follower->transit.broken_at &&
+	       now_ms() - follower->heard_at < (long long)(follower->transit.size / BYTES_PER_MS);
 }
 
 bool is_silent(const struct raft *r, const struct follower *follower)
