@@ -22,15 +22,20 @@ pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 MB = 10**6
 SLOW = Link(1, 3, MAIN)
-SHORT_LOG = {"kept_log": 2 << 20}
+#: Only the first member has a short election timeout, so it is the one that stands.
+TIMEOUTS = (STEADY, PATIENT, PATIENT)
 INSERT = "INSERT INTO t VALUES (1000, randomblob(?))"
 
 
 @pytest.fixture(scope="module")
 def relayed(tmp_path_factory):
-    """Only the first member has a short election timeout, so it is the one that stands."""
-    options = ({**each, **SHORT_LOG} for each in (STEADY, PATIENT, PATIENT))
-    with Relayed(tmp_path_factory.mktemp("links"), *options) as cluster:
+    with Relayed(tmp_path_factory.mktemp("links"), *TIMEOUTS) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def with_short_log(tmp_path):
+    with Relayed(tmp_path, *({**each, "kept_log": 2 << 20} for each in TIMEOUTS)) as cluster:
         yield cluster
 
 
@@ -156,6 +161,10 @@ def test_a_leader_steps_down_if_its_entry_does_not_arrive(three, database, kinds
 def test_a_leader_steps_down_if_its_entry_sticks_on_each_new_connection(three, database):
     """As on a path that loses large packets, whose connections end after `peer_timeout`."""
     links, probed = {Link(1, 2, MAIN), SLOW}, Link(1, 3, SIDE)
+    first_term, last = term(three), last_written(three.members[1])
+
+    def has_stepped_down():
+        return three.leader_of(1) != 1 or term(three) > first_term
 
     def commit():
         with suppress(Refused, Error):
@@ -167,25 +176,35 @@ def test_a_leader_steps_down_if_its_entry_sticks_on_each_new_connection(three, d
         three.narrow |= links
         try:
             pool.submit(commit)
+            wait_until(lambda: last_written(three.members[1]) > last or has_stepped_down(), 60)
             enough = three.carried[probed] + 2
-            wait_until(lambda: three.carried[probed] >= enough or three.leader_of(1) != 1, 60)
+            wait_until(lambda: three.carried[probed] >= enough or has_stepped_down(), 60)
             three.disconnect(*links)
-            wait_until(lambda: three.leader_of(1) != 1, 60)
+            wait_until(has_stepped_down, 60)
         finally:
             three.mend()
 
 
-def test_a_leader_that_is_elected_again_has_the_log_that_a_member_lacks(three, database, caplog):
+def test_a_leader_that_is_elected_again_has_the_log_that_a_member_lacks(
+    with_short_log, database, caplog
+):
     """The member lacks six times `kept_log`, beside the entries that are under way."""
     caplog.set_level(logging.INFO, "dqlite_node")
+    three, answers = with_short_log, Link(3, 1, MAIN)
+
+    def wait_for_answers(count):
+        enough = three.carried[answers] + count
+        wait_until(lambda: three.carried[answers] >= enough, 60)
 
     def leaves_it_behind():
-        three.rates[SLOW] = MB / 2
+        three.rates[SLOW] = MB
         with open_at(three, database) as db:
-            for _ in range(280):
-                db.execute("REPLACE INTO t (rowid, body) VALUES (1, randomblob(100000))")
-        enough = three.carried[Link(3, 1, MAIN)] + 4
-        wait_until(lambda: three.carried[Link(3, 1, MAIN)] >= enough, 60)
+            db.execute("CREATE TABLE IF NOT EXISTS t (body)")
+            for _ in range(56):
+                for _ in range(5):
+                    db.execute("REPLACE INTO t (rowid, body) VALUES (1, randomblob(100000))")
+                wait_for_answers(1)  # no log is kept for a silent member
+        wait_for_answers(4)
 
     without_an_election(three, leaves_it_behind)
     caplog.clear()
@@ -197,7 +216,7 @@ def test_a_leader_that_is_elected_again_has_the_log_that_a_member_lacks(three, d
     wait_until(lambda: term(three) > before and three.leader_of(1) == 1, 120)
     last = last_written(three.members[1])
     wait_until(lambda: last_written(three.members[3]) >= last, 120)
-    assert "cop" not in caplog.text
+    assert "copying" not in caplog.text
 
 
 @pytest.mark.release

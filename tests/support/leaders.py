@@ -61,7 +61,13 @@ def wait_until_level(addresses: Sequence[str], seconds: float = 60) -> None:
     """Wait until each of these members has the entries that their leader has now."""
     with Client(addresses, timeout=60) as client:
         last = client.inspect().entries
-        wait_until(lambda: all(client.inspect(each).entries >= last for each in addresses), seconds)
+
+        def are_level() -> bool:
+            with suppress(Error):  # a member that copies files ends its connections
+                return all(client.inspect(each).entries >= last for each in addresses)
+            return False
+
+        wait_until(are_level, seconds)
 
 
 def wait_for_tokens(addresses: Sequence[str]) -> None:
