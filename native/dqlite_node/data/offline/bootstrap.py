@@ -24,7 +24,7 @@ from dqlite_node.data.directory.contents import (
     remove_data,
     write_identity,
 )
-from dqlite_node.data.directory.file_names import BOOTSTRAP_FILE, METADATA_FILES
+from dqlite_node.data.directory.file_names import BOOTSTRAP_FILE, METADATA_FILES, PROMISE_FILE
 
 
 def bootstrap_cluster(identity: Identity, directory: Path) -> None:
@@ -42,6 +42,8 @@ def bootstrap_cluster(identity: Identity, directory: Path) -> None:
         handle.bind("@")  # where nobody else can connect
         handle.start()
         handle.stop()
+    # That run has promised nothing, but its file would keep the member from voting for seconds.
+    (directory / PROMISE_FILE).unlink(missing_ok=True)
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.recover(identity.id, identity.address)
 

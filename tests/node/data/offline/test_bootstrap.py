@@ -41,6 +41,12 @@ def test_bootstrap_flag_is_fsynced_first_and_removed_last(tmp_path, monkeypatch)
     assert flags[-2:] == [{"founding"}, set()]
 
 
+def test_bootstrap_leaves_no_promise_that_would_delay_an_election(tmp_path):
+    (tmp_path / "join").touch()
+    bootstrap_cluster(Identity(7, "127.0.0.1:1", 0), tmp_path)
+    assert not (tmp_path / "member.promise").exists()
+
+
 def test_member_starts_after_a_kill_in_the_middle_of_its_bootstrap(make_node):
     """libdqlite itself founds the cluster of a member with id 1; it never had a leader then."""
     member = make_node(node_id=1)
