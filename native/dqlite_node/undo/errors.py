@@ -10,6 +10,13 @@ _BY_HAND = "read the old rows with `dqlite-py restore --at TIME --sql`, and repa
 class Refused(OperationalError):
     """The undo has changed nothing. The hint says what to do instead."""
 
-    def __init__(self, reason: str, hint: str = _BY_HAND) -> None:
-        super().__init__(f"nothing was undone: {reason}", hint=hint)
+    def __init__(
+        self,
+        reason: str,
+        hint: str = _BY_HAND,
+        *,
+        code: int | None = None,
+        address: str | None = None,
+    ) -> None:
+        super().__init__(f"nothing was undone: {reason}", code=code, address=address, hint=hint)
         self.reason = reason
