@@ -1,5 +1,5 @@
 # Every target makes what it needs first: see .ci/bootstrap.sh.
-# PYTHON=python3.12 VENV=.venv312 choose another interpreter; ARGS goes to pytest.
+# PYTHON=python3.15 VENV=.venv315 choose another interpreter; ARGS goes to pytest.
 # SQLALCHEMY='<2.1' VENV=.venv20 choose another SQLAlchemy.
 # SMALL=1 gives all members a cache of 1 MiB, and sends transactions from 64 kB on in parts.
 PYTHON ?=

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Usage: sh .ci/wheel.sh [all]
-# Makes two wheels with libdqlite linked in, for x86-64 and arm64. Every Python from 3.10 on that is in
+# Makes two wheels with libdqlite linked in, for x86-64 and arm64. Every Python from 3.14 on that is in
 # PATH tries the one for this machine; with `all`, that of Debian unstable tries both, arm64 in an emulator
 # (.ci/wheel_unstable.sh). If all that works, the wheels go to dist/.
 # The compiler is zig's, from PyPI, which builds for both processors, and for glibc 2.28, on any machine.
@@ -29,7 +29,7 @@ quietly() {
 install_tools() {
     say 'compiler and other tools from PyPI'
     "$tools/bin/python" -c '' 2>/dev/null || "$venv/bin/python" -m venv --clear "$tools"
-    "$tools/bin/pip" install 'pip>=25' 'setuptools>=77' 'cffi>=1.17' 'PyYAML>=6.0.2' \
+    "$tools/bin/pip" install 'pip>=25' 'setuptools>=77' 'cffi>=2.1' 'PyYAML>=6.0.4' \
         'ziglang>=0.17' 'auditwheel>=6.4' 'patchelf>=0.17' 'abi3audit>=0.0.20'
     zig=$(echo "$tools"/lib/python3*/site-packages/ziglang)
     export PATH="$zig:$tools/bin:$PATH" ZIG_GLOBAL_CACHE_DIR="$work/cache"
@@ -95,7 +95,7 @@ try_out_all() {
         export PYENV_VERSION
     fi
     PATH=$PATH:$venv/bin
-    for minor in $(seq 10 30); do
+    for minor in $(seq 14 30); do
         ! "python3.$minor" -c 'import venv' 2>/dev/null || try_out "python3.$minor"
     done
 }

@@ -81,7 +81,7 @@ def test_wheel_has_the_expected_tag_extensions_and_licences(sources, native, env
     assert done.returncode == 0, done.stderr
     (wheel,) = wheels
     tag = wheel.stem.split("-", 2)[2]
-    assert tag.startswith("cp310-abi3-linux") if compiled else tag == "py3-none-any"
+    assert tag.startswith("cp314-abi3-linux") if compiled else tag == "py3-none-any"
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
         (folder,) = {name.partition("/")[0] for name in names if ".dist-info/" in name}

@@ -40,6 +40,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: PYTHON=python sh .ci/client.sh # `make test-client`, for systems without make
         shell: bash

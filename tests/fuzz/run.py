@@ -53,7 +53,7 @@ def _build(folder: Path) -> None:
     plain = folder / "dqlite_dbapi" / "_rows.abi3.so"
     plain.rename(folder / "_rows.plain.so")
     include = sysconfig.get_path("include")
-    command = [_clang(), "-g", "-O1", "-fPIC", *_SANITIZERS, "-DPy_LIMITED_API=0x030A0000"]
+    command = [_clang(), "-g", "-O1", "-fPIC", *_SANITIZERS, "-DPy_LIMITED_API=0x030E0000"]
     compiled = []
     for source in sorted((ROOT / "native" / "rows").glob("*.c")):
         compiled.append(str(folder / f"{source.stem}.o"))

@@ -13,7 +13,7 @@ OFFLINE = Path(__file__).with_name("offline")
 #: Later uploads are ignored, so each install chooses the same version of each dependency.
 CUTOFF = "2026-12-27T00:00:00Z"
 #: Replaces an application's own bounds: ZenML's exclude every version that the dialects support.
-ALEMBIC = "alembic==1.20.1"
+ALEMBIC = "alembic==1.21.0"
 #: What this checkout needs. It is not installed itself; `variables_for` puts it on the path.
 DEPENDENCIES = ("SQLAlchemy[asyncio]>=2.0.45,<2.2", ALEMBIC, "cffi", "click", "PyYAML", "scramp")
 

@@ -15,7 +15,7 @@ from importlib import import_module
 
 _folder = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _paths = [path for path in sys.path if os.path.abspath(path) != _folder]
-_MIN_PYTHON = (3, 10)  #: the Python that this distribution needs
+_MIN_PYTHON = (3, 14)  #: the Python that this distribution needs
 
 if sys.version_info < _MIN_PYTHON:
     # Such a program gets Python's own module, to which a link is "not a database".

@@ -23,7 +23,7 @@ from dqlite_dbapi.wire.constants import WORD
 from dqlite_node.binding.libdqlite import _binding
 
 #: The releases of CPython with which the tests of the direct calls have run.
-TESTED = ((3, 10), (3, 11), (3, 12), (3, 13), (3, 14))
+TESTED = ((3, 14), (3, 15))
 SWITCH = "DQLITE_TLS_BY_PYTHON"  #: the environment variable that forbids them
 DIRECT = "direct calls to OpenSSL"
 
