@@ -14,7 +14,9 @@ requirements() {
     cat examples/fastapi/requirements.txt
     printf '%s\n' gunicorn pytest pytest-timeout
     "$python" - <<'PY'
-from tests.support.reader import PROJECT, tomllib
+import tomllib
+
+from tests.support.reader import PROJECT
 
 file = tomllib.loads(PROJECT.read_text("utf-8"))
 wanted = file["build-system"]["requires"] + file["project"]["dependencies"]

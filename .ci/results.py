@@ -39,7 +39,7 @@ def project_files() -> list[str]:
     command = ["git", "--git-dir=.git", "ls-files", "-z", "-c", "-o", "--exclude-standard"]
     try:
         listed = subprocess.check_output(command, stderr=subprocess.DEVNULL)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return []
     return sorted(name for name in os.fsdecode(listed).split("\0") if Path(name).is_file())
 
@@ -64,7 +64,7 @@ def stored_result(step: Step) -> Result:
     """Return the last result of a step, if it still holds."""
     try:
         result = Result(**json.loads((FOLDER / f"{step.name}.json").read_bytes()))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return Result(NOT_RUN)
     return result if result.fingerprint == fingerprint(step) else Result(OUTDATED)
 

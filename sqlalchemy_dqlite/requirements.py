@@ -21,7 +21,7 @@ _SQLITE = "sqlite"
 def _base_class() -> type:
     try:
         base: type = import_module("test.requirements").DefaultRequirements
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return SuiteRequirements
     return base
 

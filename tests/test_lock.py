@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 import subprocess
+import tomllib
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.support.reader import PROJECT, tomllib
+from tests.support.reader import PROJECT
 
 FILE = tomllib.loads(PROJECT.read_text("utf-8"))
 LOCK = (PROJECT.parent / ".ci" / "lock.txt").read_text("utf-8")

@@ -18,7 +18,6 @@ FOLDER = Path(__file__).resolve().parent
 BUILT = FOLDER.parents[1] / ".benchmarks"  #: what is compiled and installed, kept between runs
 GOPATH = "/usr/share/gocode"  #: where Debian's Go libraries are
 PEERS = ("dqlite-dbapi==0.8.0", "sqlalchemy-dqlite==0.8.0")
-PEER_PYTHON = (3, 13)
 PSYCOPG = "psycopg[binary]"
 
 
@@ -82,32 +81,13 @@ def _go() -> tuple[str, ...]:
     return (compiled(source, ["go", "build"], what, **flags),)
 
 
-def _peer_python() -> str:
-    """A Python that the peers' packages can run on: of the path, or one that pyenv keeps."""
-    version = ".".join(map(str, PEER_PYTHON))
-    candidates = [sys.executable, f"python{version}"]
-    if shutil.which("pyenv"):
-        root = _run(["pyenv", "root"], "pyenv").strip()
-        found = sorted(Path(root, "versions").glob(f"{version}*/bin/python"))
-        candidates += [str(path) for path in found]
-
-    for candidate in candidates:
-        check = f"import sys, venv; assert sys.version_info >= {PEER_PYTHON}"
-        try:
-            _run([candidate, "-c", check], candidate)
-        except AbsentError:
-            continue
-        return candidate
-    raise AbsentError(f"it needs Python {version} or later, which is not here")
-
-
 def _peer(script: str) -> tuple[str, ...]:
     """The script of one of the peers' interfaces, in an environment that only they have."""
     environment = BUILT / "peers"
     python = environment / "bin" / "python"
     stamp = environment / "installed"
     if not stamp.exists() or stamp.read_text(encoding="utf-8") != repr(PEERS):
-        _run([_peer_python(), "-m", "venv", "--clear", str(environment)], "no environment")
+        _run([sys.executable, "-m", "venv", "--clear", str(environment)], "no environment")
         _run([str(python), "-m", "pip", "install", "--quiet", *PEERS], "pip install")
         stamp.write_text(repr(PEERS), encoding="utf-8")
     return (str(python), str(FOLDER / script), "peer")

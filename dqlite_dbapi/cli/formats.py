@@ -135,15 +135,15 @@ _SIGN = re.compile(r'[-=+@\uff0d\uff1d\uff0b\uff20](?<![^\s,"].)').search
 _HAS_BOM: WeakSet[TextIO] = WeakSet()  #: the files that already have a byte-order mark
 
 
-class _LfWriter:
-    """Writes lines that end with CR LF to `out`, with LF only."""
+class _EchoWriter:
+    """Writes lines to `out`, and returns them."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
 
     def write(self, line: str) -> str:
         """Return the line, which `writerow` passes on."""
-        self._out.write(f"{line[:-2]}\n")
+        self._out.write(line)
         return line
 
 
@@ -160,9 +160,8 @@ def write_csv(
 
     If a file or a pipe gets a text that a spreadsheet would run, a note on stderr says so.
     """
-    # Before Python 3.13, the writer puts a value with a CR in quotes only if lines end with one.
     quoting: Any = csv.QUOTE_ALL if quotes_all else csv.QUOTE_MINIMAL
-    writer = csv.writer(_LfWriter(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
+    writer = csv.writer(_EchoWriter(out), lineterminator="\n", delimiter=separator, quoting=quoting)
     is_tty = out.isatty()
     is_quiet = is_tty  # no note on a terminal, and at most one elsewhere
     header = [names] if has_header else []

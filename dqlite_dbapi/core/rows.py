@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeVar
 
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.wire.responses import Result
 from dqlite_dbapi.wire.rows import Row
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar  # with the default, `Connection` alone is a whole type
-
-    R = TypeVar("R", default=tuple[Any, ...])
-else:
-    from typing import TypeVar
-
-    R = TypeVar("R")
+R = TypeVar("R", default=tuple[Any, ...])  # with the default, `Connection` alone is a whole type
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 Convert = Callable[[Row], Any]

@@ -143,7 +143,7 @@ def read_link(file: Path) -> str | None:
         if not 0 < size < _MAX_SIZE or size % _MIN_PAGE_SIZE == 0:
             return None
         content = file.read_text(encoding="utf-8-sig").removeprefix(_HEADER).strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
     if not is_url(content) or len(content.splitlines()) != 1:

@@ -344,7 +344,7 @@ def _is_file(text: str) -> bool:
     """Whether the text is the name of a file, and not SQL."""
     try:
         return len(text) < _MAX_PATH and Path(text).is_file()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -83,7 +83,7 @@ def is_silent(connected: socket.socket, seconds: float) -> bool:
     try:
         info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
         retransmissions, probes, *quiet = _INFO.unpack(info)
-    except (OSError, struct.error):  # closed, or not TCP
+    except OSError, struct.error:  # closed, or not TCP
         return False
     return bool(max(retransmissions, probes) >= _UNANSWERED and min(quiet) >= seconds * 1000)
 

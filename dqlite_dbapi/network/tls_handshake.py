@@ -18,9 +18,7 @@ def tunnel_to(address: str, tls: TLS) -> Tunnel:
         raise OperationalError(reason, address=address) from None
 
 
-def handshake(
-    tunnel: Tunnel, address: str, tls: TLS, deadline: float
-) -> Generator[bytes, bytes, None]:
+def handshake(tunnel: Tunnel, address: str, tls: TLS, deadline: float) -> Generator[bytes, bytes]:
     """Do the handshake before `deadline` (monotonic); a flow of exchanges outside the tunnel."""
     try:
         yield from tunnel.handshake(deadline)

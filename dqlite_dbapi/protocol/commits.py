@@ -42,6 +42,6 @@ def in_progress(session: Session) -> Flow[tuple[LargeCommit, ...]]:
         )
     except NotSupportedError:
         return ()
-    except (ValueError, TypeError, OverflowError, RecursionError):
+    except ValueError, TypeError, OverflowError, RecursionError:
         reason = "the member sent a list of commits that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None

@@ -365,6 +365,6 @@ class Comparison:
 def _checked(job: Job[T], session: Session) -> Flow[T]:
     try:
         return (yield from job(session))
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         reason = "the member sent checksums that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None

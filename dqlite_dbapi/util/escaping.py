@@ -74,7 +74,7 @@ def get_logger(name: str) -> logging.Logger:
 def _one_line(record: logging.LogRecord) -> bool:
     try:
         message = record.getMessage()
-    except (TypeError, ValueError):  # `logging` reports this, and does not disturb the caller
+    except TypeError, ValueError:  # `logging` reports this, and does not disturb the caller
         return True
 
     line = printable(message)

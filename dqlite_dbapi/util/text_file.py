@@ -100,7 +100,7 @@ def _kind_of_json(head: str) -> str | None:
 
     try:
         _, end = json.JSONDecoder().raw_decode(head)
-    except (ValueError, RecursionError):  # it goes on behind the head
+    except ValueError, RecursionError:  # it goes on behind the head
         return "JSON"
 
     rest = head[end:].lstrip(" \r")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 _VERSION = 0xA0  #: tag of the optional first field (RFC 5280, 4.1)
@@ -31,7 +31,7 @@ class Link(NamedTuple):
         year = int(text[:4])
         month, day, hour, minute, second = (int(text[at : at + 2]) for at in range(4, 14, 2))
 
-        expires = datetime(year, month, day, hour, minute, second, tzinfo=timezone.utc)
+        expires = datetime(year, month, day, hour, minute, second, tzinfo=UTC)
         return cls(fields[5], expires.timestamp())
 
 
@@ -42,7 +42,7 @@ def verified_chain(connection: Any) -> list[bytes]:
     """
     import _ssl
 
-    # Public from Python 3.13 on; gevent's sockets have this one only.
+    # gevent's sockets lack the public method.
     chain = connection._sslobj.get_verified_chain() or ()
     return [each.public_bytes(_ssl.ENCODING_DER) for each in chain]
 

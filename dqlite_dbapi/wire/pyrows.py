@@ -75,7 +75,7 @@ def decode_parts(
         rows: list[Row] = []
         try:
             follows = decode(body, len(header), columns, rows, None, is_typed)
-        except (ValueError, IndexError, error):
+        except ValueError, IndexError, error:
             break
         if follows and not rows:
             break
@@ -100,7 +100,7 @@ def decode_answer(chunk: bytes, /) -> WholeResult | None:
     rows: list[Row] = []
     try:
         names, offset = _names(chunk[: size + 8], count)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
 
     end, more = decode_parts(chunk, 0, chunk[8:offset], count, rows)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import count, pairwise
 from types import TracebackType
 
@@ -85,7 +85,7 @@ class Writer:
         ON CONFLICT DO NOTHING on the row's own key makes a retry safe in all cases: when
         the last one was applied it changes nothing, else it inserts.
         """
-        row = insert(Beat).values(number=number, written_at=datetime.now(timezone.utc))
+        row = insert(Beat).values(number=number, written_at=datetime.now(UTC))
         while not self._stop.is_set():
             try:
                 with self._engine.begin() as connection:

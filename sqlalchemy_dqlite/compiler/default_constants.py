@@ -71,7 +71,7 @@ def stored_constant(sql: str, type_: types.TypeEngine[Any], dialect: Dialect) ->
         if isinstance(stored, kind):
             try:
                 written = (read or reader)(text, stored, dialect)
-            except (ValueError, ArithmeticError):
+            except ValueError, ArithmeticError:
                 if kind in _TIMES and _has_own_format(stored, dialect):
                     return None
                 raise ValueError(_PROBLEMS[read or reader]) from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import importlib
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.programs
 
 JOB = "tests.apps.programs.jobs:note"
-FAR = datetime(2200, 1, 1, 12, 30, tzinfo=timezone.utc)
+FAR = datetime(2200, 1, 1, 12, 30, tzinfo=UTC)
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def test_a_job_runs_in_a_later_scheduler(make_scheduler):
     first.shutdown()
     second = make_scheduler()
     assert jobs.done.empty()
-    second.get_job("far").modify(next_run_time=datetime.now(timezone.utc), misfire_grace_time=60)
+    second.get_job("far").modify(next_run_time=datetime.now(UTC), misfire_grace_time=60)
     assert jobs.done.get(timeout=60) == ("once", [1, None])
     wait_until(lambda: not second.get_jobs())  # it forgets the job after that
     second.shutdown()

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import uuid
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -56,9 +56,7 @@ def test_task_results_are_stored_and_readable_by_another_app(app, make_app):
     assert result.get(**WAIT) == 5
     asked = make_app().AsyncResult(result.id)
     assert (asked.state, asked.result, asked.name, asked.args) == ("SUCCESS", 5, "add", [2, 3])
-    assert abs(datetime.now(timezone.utc) - asked.date_done.replace(tzinfo=timezone.utc)) < (
-        timedelta(minutes=5)
-    )
+    assert abs(datetime.now(UTC) - asked.date_done.replace(tzinfo=UTC)) < (timedelta(minutes=5))
     value = {"ü": [1, None, 2.5, "\0"], "long": "x" * 100_000}
     assert delay(app, "describe", value).get(**WAIT) == {"value": value, "kind": "dict"}
     assert make_app().AsyncResult("unknown").state == "PENDING"

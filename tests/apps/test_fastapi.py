@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -39,8 +39,8 @@ def test_posted_objects_can_be_read_back(client):
     assert client.get(f"/heroes/{hulk['id']}").json() == hulk
     assert (hulk["power"], hulk["active"], hulk["tags"]) == ("99.95", None, ["green", "ü"])
     assert (thor["power"], thor["active"]) == ("1.00", False)
-    born = datetime.fromisoformat(hulk["born"].replace("Z", "+00:00")).replace(tzinfo=timezone.utc)
-    assert abs(datetime.now(timezone.utc) - born) < timedelta(minutes=5)
+    born = datetime.fromisoformat(hulk["born"].replace("Z", "+00:00")).replace(tzinfo=UTC)
+    assert abs(datetime.now(UTC) - born) < timedelta(minutes=5)
     assert [hero["name"] for hero in client.get("/heroes?limit=1&offset=1").json()] == ["Thor"]
     assert client.get("/heroes/999").status_code == 404
 

@@ -86,8 +86,6 @@ def test_chunked_writes_and_reads_keep_all_rows(pandas, made_engine):
 
 
 def check_a_table_that_exists(pandas, frame, target, mode, count):
-    if mode == "delete_rows":
-        pytest.importorskip("pandas", "3.0")  # which needs Python 3.11
     frame.to_sql("frames", target, index=False)
     with pytest.raises(ValueError, match="exists"):
         frame.to_sql("frames", target)

@@ -59,7 +59,7 @@ def post(address, name):
         try:
             connection.request("POST", f"/{name}")
             return connection.getresponse().status == 200
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
 

@@ -93,7 +93,7 @@ async def test_a_cancelled_block_leaves_the_connection_usable(single, database):
         while cancelled < 20:  # on a busy machine, all answers may be there before it waits
             try:
                 await asyncio.wait_for(insert(), 0.0001)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 cancelled += 1
             await connection.execute("SELECT 1")
 

@@ -37,8 +37,7 @@ def test_error_text_is_exactly_the_sqlite_message(connection, table, sql, kind, 
     assert str(error) == text
     assert error.address in error.details
     shown = "".join(traceback.format_exception(error))
-    if hasattr(error, "add_note"):  # from Python 3.11
-        assert f"member {error.address}" in shown.splitlines()[-1]
+    assert f"member {error.address}" in shown.splitlines()[-1]
     assert str(pickle.loads(pickle.dumps(error))) == text  # noqa: S301
 
 
@@ -83,7 +82,7 @@ def test_hint_appears_in_the_exception_notes(connection, database):
         connection.execute("SELECT * FROM missing")
     assert database in caught.value.hint
     assert database in caught.value.__notes__[0]
-    caught.value.__notes__.append("from the program")  # as add_note() does
+    caught.value.add_note("from the program")
     caught.value.hint = "look there"
     ours, other = caught.value.__notes__
     assert (caught.value.details, other) == (f"{caught.value} {ours}", "from the program")

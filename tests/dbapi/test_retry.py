@@ -16,7 +16,6 @@ import dqlite_dbapi.aio
 from dqlite_dbapi import Busy, BusySnapshot, CommitUnknown, IntegrityError, ProgrammingError
 from dqlite_dbapi.aio import retry as aio_retry
 from dqlite_dbapi.protocol import receipts
-from tests.support.cancellation import raised_in_task
 
 
 @pytest.fixture
@@ -442,7 +441,7 @@ def test_task_cancelled_during_commit_provides_the_token(single, database, proxy
             proxy.mishaps[:] = [lambda: loop.call_soon_threadsafe(task.cancel)]
             with pytest.raises(asyncio.CancelledError) as caught:
                 await task
-            assert await aio_retry.was_applied(db, raised_in_task(caught.value).__cause__.token)
+            assert await aio_retry.was_applied(db, caught.value.__cause__.token)
             assert not db.in_transaction
 
     asyncio.run(scenario())

@@ -23,7 +23,7 @@ from dqlite_dbapi.wire.constants import ValueType
 
 pytestmark = [pytest.mark.versions, pytest.mark.windows]
 
-UTC = dt.timezone.utc
+UTC = dt.UTC
 DAY = dt.date(2026, 11, 24)
 NOON = dt.datetime(2026, 11, 24, 12, 30, 15, 250)
 INTEGER, TEXT, NULL, UNIXTIME, ISO8601, BOOLEAN = 1, 3, 5, 9, 10, 11
@@ -82,7 +82,7 @@ class Level(enum.IntEnum):
     HIGH = 3
 
 
-class Colour(str, enum.Enum):
+class Colour(str, enum.Enum):  # noqa: UP042 - its str() is not its value
     RED = "red"
 
 

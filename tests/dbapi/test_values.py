@@ -18,7 +18,7 @@ from dqlite_dbapi import types
 from dqlite_dbapi.errors import ProgrammingError
 from dqlite_dbapi.types import PARSE_COLNAMES, PARSE_DECLTYPES, PrepareProtocol
 
-UTC = dt.timezone.utc
+UTC = dt.UTC
 DAY = dt.date(2026, 11, 24)
 NOON = dt.datetime(2026, 11, 24, 12, 30, 15, 250)
 
@@ -37,7 +37,7 @@ class Level(enum.IntEnum):
     HIGH = 3
 
 
-class Colour(str, enum.Enum):
+class Colour(str, enum.Enum):  # noqa: UP042 - its str() is not its value
     RED = "red"
 
 

@@ -276,7 +276,7 @@ class Crowd:
                 ledger.errors[error.text[:40]] += 1
                 if error.code & 0xFF not in EXCUSED or "malformed" in error.text:
                     ledger.surprises.append(f"{action.__name__}: {error!r}")
-            except (ConnectionError, ConnectionLost):
+            except ConnectionError, ConnectionLost:
                 ledger.errors["connection lost"] += 1
             except Exception as error:  # also a request that has got no answer
                 ledger.surprises.append(f"{action.__name__}: {error!r}")

@@ -39,7 +39,7 @@ class RawTools(Tools):
         except Refused as error:
             if error.code not in ELSEWHERE:
                 raise
-        except (OSError, Error):
+        except OSError, Error:
             if address in self._readers:
                 self._readers.pop(address).close()
         return None

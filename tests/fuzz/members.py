@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import sqlite3
 import struct
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -150,5 +149,5 @@ class Member:
                 self._local.execute("COMMIT")
         assert (found.done, found.changed) == (done, changed), found
         assert (found.failure and found.failure.message) == (expected and str(expected)), found
-        if expected and sys.version_info >= (3, 11):
+        if expected:
             assert found.failure.code == expected.sqlite_errorcode, found

@@ -144,7 +144,7 @@ class Load:
             step = self._step(pool, *_statement())
             try:
                 await asyncio.wait_for(step, 0.003 if is_cancelled else 5.0)
-            except (Error, asyncio.TimeoutError) as error:
+            except (TimeoutError, Error) as error:
                 self._meter.failed(error)
             else:
                 self._meter.done(started)

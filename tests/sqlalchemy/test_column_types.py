@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from uuid import UUID
 
@@ -206,14 +206,14 @@ def test_computed_columns_are_reflected_with_their_own_text(connection):
 @pytest.mark.parametrize("is_native", [False, True])
 def test_times_are_stored_as_utc(make_engine, caplog, kind, is_native):
     table = table_of(kind(timezone=True), kind)
-    utc = MOMENT.astimezone(timezone.utc)
+    utc = MOMENT.astimezone(UTC)
     naive = utc.replace(tzinfo=None)
     with make_engine("&timezone=UTC", native_datetime=is_native).begin() as connection:
         table.create(connection)
         connection.execute(table.insert(), [{"a": MOMENT, "b": MOMENT}, {"a": naive, "b": naive}])
         rows = connection.execute(table.select().where(table.c.a == utc)).all()
     assert rows == [(utc, naive)] * 2
-    assert rows[0].a.tzinfo is timezone.utc
+    assert rows[0].a.tzinfo is UTC
     assert not caplog.messages
 
 
@@ -265,7 +265,7 @@ def test_own_date_format_and_type_decorator_apply_without_a_warning(connection, 
         cache_ok = True
 
         def process_bind_param(self, value, dialect):
-            return value.astimezone(timezone.utc)
+            return value.astimezone(UTC)
 
     table = table_of(InUtc())
     table.create(connection)

@@ -89,4 +89,4 @@ def test_write_fails_as_database_is_locked_after_the_busy_timeout(make_engine, r
             other.exec_driver_sql(f"INSERT INTO item VALUES (2){returning}")
         assert time.monotonic() - begun >= 0.2
         assert str(caught.value.orig) == "database is locked"
-        assert caught.value.orig.sqlite_errorcode == 5  # SQLITE_BUSY, which Python 3.10 lacks
+        assert caught.value.orig.sqlite_errorcode == sqlite3.SQLITE_BUSY

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from uuid import UUID
 
@@ -39,7 +39,7 @@ COLUMNS = {
     "flag": (sa.Boolean, True, False),
     "day": (sa.Date, date(2026, 3, 14), date.min),
     "naive": (sa.DateTime, MOMENT.replace(tzinfo=None), MIDNIGHT),
-    "aware": (sa.DateTime(timezone=True), MOMENT, MIDNIGHT.replace(tzinfo=timezone.utc)),
+    "aware": (sa.DateTime(timezone=True), MOMENT, MIDNIGHT.replace(tzinfo=UTC)),
     "double": (sa.Double, 0.1 + 0.2, 0.0),
     "size": (sa.Enum(Size), Size.LARGE, Size.SMALL),
     "ratio": (sa.Float, float("inf"), 0.0),

@@ -86,5 +86,5 @@ def is_process(pid: int) -> bool:
     """Whether a process exists, and has not ended."""
     try:
         return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False

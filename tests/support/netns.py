@@ -11,7 +11,6 @@ any error, and clients are not affected.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import subprocess
@@ -21,7 +20,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 
-_CLONE_NEWNET = 0x40000000
 _INSTALL = "apt-get install iproute2"
 
 
@@ -127,7 +125,6 @@ def _ip(*words: str) -> None:
 
 
 def _enter(path: str) -> None:
-    """Move this thread into a namespace (setns(2); `os.setns` is newer than Python 3.10)."""
+    """Move this thread into a namespace."""
     with open(path) as namespace:
-        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET) != 0:
-            raise OSError(ctypes.get_errno(), "setns", path)
+        os.setns(namespace, os.CLONE_NEWNET)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+import tomllib
 from collections.abc import Iterable
 from contextlib import suppress
 from importlib import metadata
@@ -21,11 +22,6 @@ from packaging.utils import canonicalize_name
 
 from tests.support.ports import reserve_port
 from tests.support.waiting import wait_until
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 PROJECT = Path(__file__).resolve().parents[2] / "pyproject.toml"
 FENCE = re.compile(

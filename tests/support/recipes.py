@@ -22,7 +22,7 @@ def enforce_foreign_keys(engine):
 
     @sa.event.listens_for(engine, "connect")
     def connect(connection, record):
-        has_autocommit = hasattr(connection, "autocommit")  # sqlite3 from Python 3.12 on
+        has_autocommit = hasattr(connection, "autocommit")
         if has_autocommit:
             autocommit, connection.autocommit = connection.autocommit, True
         cursor = connection.cursor()

@@ -45,7 +45,7 @@ class Authority:
 
         `clients`: the authority that must have signed the certificates of clients.
         """
-        now = datetime.datetime.now(datetime.timezone.utc)
+        now = datetime.datetime.now(datetime.UTC)
         issued = self._ca.issue_cert(
             *names,
             not_before=now - datetime.timedelta(days=60),

@@ -45,7 +45,7 @@ class TLSPeer(BlockingConnection):
         return b"".join(parts)
 
 
-def _run(flow: Generator[bytes, bytes, None], peer: socket.socket | BlockingConnection) -> None:
+def _run(flow: Generator[bytes, bytes], peer: socket.socket | BlockingConnection) -> None:
     with suppress(StopIteration):
         peer.sendall(next(flow))
         while received := peer.recv(TLS_CHUNK):

@@ -49,7 +49,7 @@ def send_if(
     """Run a write in one request with `condition`. Returns None if the write has not run."""
     try:
         message = encode_batch([(condition, ()), (statement.text, adapted)])
-    except (DataError, ProgrammingError):  # whose texts would count the parameters of the batch
+    except DataError, ProgrammingError:  # whose texts would count the parameters of the batch
         return None
 
     def exchange(session: Session, message: bytes) -> Flow[Result | None]:

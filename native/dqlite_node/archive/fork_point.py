@@ -47,7 +47,7 @@ def last_shared(
             return True
         try:
             return [each.at for each in log.read(entry - 1, entry, 1)[1]] == [at]
-        except (LogCut, FileDamaged):
+        except LogCut, FileDamaged:
             return None if at < (stored or record.at) else False
 
     shared = _search(generation, has)

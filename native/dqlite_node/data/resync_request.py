@@ -42,7 +42,7 @@ def read_resync(directory: Path) -> ResyncRequest | None:
         return ResyncRequest(str(values["reason"]), tuple(map(str, values["sources"])))
     except FileNotFoundError:
         return None
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return ResyncRequest(f"{directory / _FILE} is damaged")
 
 

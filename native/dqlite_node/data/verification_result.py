@@ -58,7 +58,7 @@ def read_copy_status(directory: Path) -> CopyStatus:
         return CopyStatus(str(values["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
     except FileNotFoundError:
         return CopyStatus()
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return CopyStatus(f"{directory / _FILE} cannot be read", abstains=True)
 
 

@@ -13,10 +13,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, Unpack, cast
 
 from dqlite_dbapi.network.sockets import Peer
-from dqlite_dbapi.options.keywords import Unpack
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, MemberInfo
@@ -70,7 +69,7 @@ class Attachment:
             messages, self._received = channel.decode(self._received + data)
         except BlockingIOError:
             return []
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return messages if data and len(self._received) <= channel.MAX_MESSAGE else None
 

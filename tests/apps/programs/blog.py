@@ -21,7 +21,7 @@ class Author(db.Model):  # type: ignore[name-defined,misc]
 
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(unique=True)
-    posts: Mapped[list["Post"]] = relationship(back_populates="author", cascade="all")
+    posts: Mapped[list[Post]] = relationship(back_populates="author", cascade="all")
 
 
 class Post(db.Model):  # type: ignore[name-defined,misc]

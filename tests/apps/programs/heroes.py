@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Optional
 
@@ -16,7 +16,7 @@ class Team(SQLModel, table=True):
 
     id: Optional[int] = Field(default=None, primary_key=True)  # noqa: UP045 - the tutorial's form
     name: str = Field(unique=True)
-    heroes: list["Hero"] = Relationship(back_populates="team", cascade_delete=True)
+    heroes: list[Hero] = Relationship(back_populates="team", cascade_delete=True)
 
 
 class HeroIn(SQLModel):
@@ -33,7 +33,7 @@ class Hero(HeroIn, table=True):
     """What is stored."""
 
     id: int | None = Field(default=None, primary_key=True)
-    born: datetime = Field(default_factory=lambda: datetime.now(timezone.utc))
+    born: datetime = Field(default_factory=lambda: datetime.now(UTC))
     team: Team | None = Relationship(back_populates="heroes")
 
 

@@ -2,7 +2,7 @@
 
 import queue
 
-done: "queue.Queue[tuple[str, object]]" = queue.Queue()
+done: queue.Queue[tuple[str, object]] = queue.Queue()
 
 
 def note(kind: str, value: object = None) -> None:

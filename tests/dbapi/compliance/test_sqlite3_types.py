@@ -191,7 +191,7 @@ def dated(connect):
 def test_current_timestamp_is_converted_to_a_utc_datetime(dated):
     dated.execute("INSERT INTO test (ts) VALUES (current_timestamp)")
     found = one(dated, "SELECT ts FROM test")
-    assert abs(datetime.datetime.now(datetime.timezone.utc).replace(tzinfo=None) - found) < (
+    assert abs(datetime.datetime.now(datetime.UTC).replace(tzinfo=None) - found) < (
         datetime.timedelta(minutes=5)
     )
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sqlite3 as standard
-import sys
 from contextlib import closing
 from decimal import Decimal
 from itertools import product
@@ -356,8 +355,7 @@ def test_attributes_behave_as_on_a_file(linked, tmp_path):
             return stored, [getattr(connection, name) for name in dict(known)]
 
     known = [("isolation_level", value) for value in (None, "", "IMMEDIATE")]
-    if sys.version_info >= (3, 12):
-        known += [("autocommit", value) for value in (True, False, -1)]
+    known += [("autocommit", value) for value in (True, False, -1)]
     places = [(standard, tmp_path / "file.db"), (sqlite3, linked)]
     for module, place in places:
         with closing(module.connect(place)) as connection:

@@ -13,7 +13,6 @@ from dqlite_dbapi.network.sockets import AutoResetEvent
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-6, 0.001])
 def test_event_wait_with_a_tiny_timeout_returns(seconds):
-    """`SimpleQueue` fails this within a thousand rounds, on CPython before 3.13."""
     assert not any(AutoResetEvent().wait(seconds) for _ in range(2000 if seconds < 0.001 else 20))
 
 

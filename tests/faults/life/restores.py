@@ -128,7 +128,7 @@ class Source:
         """Return those of the moments that `history` offers; none if it fails."""
         try:
             spans = survey(self._parsed, self.key, 0).spans
-        except (Error, OSError):
+        except Error, OSError:
             return []
         return [e for e in moments if any(first <= e.at * 1e6 <= last for first, last in spans)]
 

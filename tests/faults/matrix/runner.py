@@ -190,7 +190,7 @@ def _recovering(rig: Rig, result: Result) -> Iterator[None]:
     """Note which members are missing if one does not start, or the cluster does not recover."""
     try:
         yield
-    except (NotWell, NodeError):
+    except NotWell, NodeError:
         result.missing = rig.missing()
         raise
 

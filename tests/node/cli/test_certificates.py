@@ -60,7 +60,7 @@ def test_a_machine_whose_clock_is_behind_can_use_a_new_pair(tmp_path):
     run(tmp_path, "--client", "app")
     for name in ("ca", "app"):
         certificate = x509.load_pem_x509_certificate(pair_in(tmp_path, name).cert.read_bytes())
-        behind = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(hours=23)
+        behind = datetime.datetime.now(datetime.UTC) - datetime.timedelta(hours=23)
         assert certificate.not_valid_before_utc < behind
 
 

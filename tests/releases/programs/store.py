@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from glob import glob
 
 import dqlite_dbapi
@@ -31,7 +31,7 @@ def command(*words: str) -> str:
 def now() -> str:
     """Return a time between two commits, whose times are stored in milliseconds."""
     time.sleep(0.01)
-    found = datetime.now(timezone.utc).isoformat(" ")
+    found = datetime.now(UTC).isoformat(" ")
     time.sleep(0.01)
     return found
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 
 import pytest
 import sqlalchemy as sa
@@ -24,7 +24,7 @@ def of_row(connection, expression, key=1):
 
 @ALL_SCHEMES
 def test_cleanup_deletes_only_expired_rows(sample):
-    recently = datetime.now(timezone.utc).replace(tzinfo=None) - timedelta(minutes=5)
+    recently = datetime.now(UTC).replace(tzinfo=None) - timedelta(minutes=5)
     sample.execute(SAMPLE.update().where(c.id == 1).values(at=recently))
     assert sample.scalars(sa.select(c.id).where(c.at > func.now() - HOUR)).all() == [1]
     sample.execute(SAMPLE.delete().where(c.at + timedelta(days=30) < func.now()))
@@ -142,12 +142,12 @@ def test_expression_of_a_class_body_gets_its_type(connection):
 
 
 def test_computed_time_is_aware_if_its_column_is(make_engine):
-    at = sa.literal(datetime(2024, 3, 5, tzinfo=timezone.utc), sa.DateTime(timezone=True))
+    at = sa.literal(datetime(2024, 3, 5, tzinfo=UTC), sa.DateTime(timezone=True))
     with make_engine("&timezone=utc").connect() as connection:
         found = connection.execute(sa.select(at + HOUR, func.date_trunc("month", at))).one()
     assert found == (
-        datetime(2024, 3, 5, 1, tzinfo=timezone.utc),
-        datetime(2024, 3, 1, tzinfo=timezone.utc),
+        datetime(2024, 3, 5, 1, tzinfo=UTC),
+        datetime(2024, 3, 1, tzinfo=UTC),
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import operator
 import os
 import random
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 
 import pytest
 import sqlalchemy as sa
@@ -45,12 +45,8 @@ SPELLINGS = (
 FOREIGN_SPELLINGS = (
     lambda at: at.isoformat(),
     lambda at: f"{at.isoformat()}Z",
-    lambda at: (
-        at.replace(tzinfo=timezone.utc).astimezone(timezone(timedelta(hours=-5))).isoformat()
-    ),
-    lambda at: (
-        at.isoformat() if at.microsecond else int(at.replace(tzinfo=timezone.utc).timestamp())
-    ),
+    lambda at: at.replace(tzinfo=UTC).astimezone(timezone(timedelta(hours=-5))).isoformat(),
+    lambda at: at.isoformat() if at.microsecond else int(at.replace(tzinfo=UTC).timestamp()),
 )
 
 
@@ -173,7 +169,7 @@ def in_a_zone(at, chance):
     if not isinstance(at, datetime):
         return at
     zone = timezone(timedelta(minutes=chance.choice([0, 540, -300, 345])))
-    return at.replace(tzinfo=timezone.utc).astimezone(zone)
+    return at.replace(tzinfo=UTC).astimezone(zone)
 
 
 TABLE = new_table()

@@ -244,7 +244,7 @@ def try_history(seed, db, plain, caplog):
         upgrade = history.following(sa.Table("t", sa.MetaData(), autoload_with=plain))
         try:
             release(plain, upgrade)
-        except (sa.exc.SQLAlchemyError, KeyError, ValueError):
+        except sa.exc.SQLAlchemyError, KeyError, ValueError:
             return [*outcomes, "fails on SQLite"]
         caplog.clear()
         try:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 import dqlite_dbapi
 from dqlite_dbapi.rowfactory import Row, class_row, dict_row, scalar_row, tuple_row

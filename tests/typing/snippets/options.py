@@ -2,8 +2,7 @@
 
 import ssl
 from pathlib import Path
-
-from typing_extensions import assert_type
+from typing import assert_type
 
 from dqlite_dbapi import Client, ConnectionPool, ConnectKeywords, Row, aio, connect
 from dqlite_node import App, LocalCluster, Node

@@ -1,7 +1,8 @@
 """`run_transaction` with a subclass of a session, such as SQLModel's."""
 
+from typing import assert_type
+
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
-from typing_extensions import assert_type
 
 from sqlalchemy_dqlite import run_transaction
 

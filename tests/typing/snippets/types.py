@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import datetime
 from decimal import Decimal
-
-from typing_extensions import assert_type
+from typing import assert_type
 
 import dqlite_dbapi
 from dqlite_dbapi.types import Adapters, Converters

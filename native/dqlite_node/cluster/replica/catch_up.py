@@ -298,7 +298,7 @@ class CatchUp:
         """Return the tokens in the directory, the newest last."""
         try:
             return list(yaml.safe_load(self._path.read_text()) or [])
-        except (OSError, ValueError, TypeError, yaml.YAMLError):
+        except OSError, ValueError, TypeError, yaml.YAMLError:
             return []
 
 

@@ -53,14 +53,14 @@ class PageCopy:
             # The other member's files may already have a later version of these pages.
             for number in from_log(self._theirs, database, numbers, entry, after.begun):
                 pages.pop(number, None)
-        except (FileDamaged, LogCut, MissingChunks):
+        except FileDamaged, LogCut, MissingChunks:
             pages = {}
         return pages
 
     def _written_since(self, after: int, database: str, numbers: Sequence[int], last: int) -> Pages:
         try:
             return from_log(self._own, database, numbers, after, last)
-        except (FileDamaged, LogCut):
+        except FileDamaged, LogCut:
             # What the other member has not applied may be of a leader that was deposed.
             if self._theirs.last_entry() < last:
                 raise

@@ -326,5 +326,5 @@ def _difference(result: Verification, address: str) -> object:
 def _has_base(directory: Path) -> bool:
     try:
         return Base(directory).checkpoint.index > 0
-    except (NodeStartError, OSError):
+    except NodeStartError, OSError:
         return True
