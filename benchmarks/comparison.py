@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import dqlite_dbapi
 from benchmarks.contestants import AbsentError, Contestant, python_of
@@ -17,9 +17,6 @@ from benchmarks.postgres import Postgres
 from benchmarks.servers import Servers
 from benchmarks.worlds import Process, Reply
 from dqlite_node import NodeError
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 class TurnError(Exception):
@@ -50,7 +47,9 @@ def order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
     return reply
 
 
-def in_parallel(action: Callable[[Item], Result], items: Collection[Item]) -> list[Result]:
+def in_parallel[Item, Result](
+    action: Callable[[Item], Result], items: Collection[Item]
+) -> list[Result]:
     """Call `action` with all items at once, and return the results."""
     with ThreadPoolExecutor(max(len(items), 1)) as pool:
         return list(pool.map(action, items))

@@ -178,7 +178,7 @@ def rate_cells(ours: Figures, theirs: Figures | None) -> list[str]:
     if theirs is None:
         return [f"{rate(ours):,.0f}", "", "", ""]
 
-    ratios = list(map(truediv, ours["rounds"], theirs["rounds"]))
+    ratios = list(map(truediv, ours["rounds"], theirs["rounds"], strict=False))
     return [
         f"{rate(ours):,.0f}",
         f"{rate(theirs):,.0f}",

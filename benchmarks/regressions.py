@@ -81,13 +81,13 @@ def last_release() -> Path:
 
 def _of_times(new: list[float], old: list[float]) -> Speed:
     """Compare round by round, as the goals do."""
-    ratios = list(map(truediv, old, new))
+    ratios = list(map(truediv, old, new, strict=False))
     return Speed(statistics.median(ratios), min(ratios), max(ratios))
 
 
 def _of_rates(new: list[float], old: list[float]) -> Speed:
     """Compare the means. A median would hide the rounds that have a checkpoint."""
-    ratios = list(map(truediv, new, old))
+    ratios = list(map(truediv, new, old, strict=False))
     return Speed(statistics.mean(new) / statistics.mean(old), min(ratios), max(ratios))
 
 

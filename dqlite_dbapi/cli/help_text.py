@@ -6,11 +6,9 @@ docs/reference/command-line.md is written from the same definitions.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
-
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 class _ArgumentWithHelp(click.Argument):
@@ -25,7 +23,9 @@ class _ArgumentWithHelp(click.Argument):
         return self.human_readable_name, self.help or ""
 
 
-def argument(name: str, text: str, **attributes: Any) -> Callable[[Command], Command]:
+def argument[Command: Callable[..., Any]](
+    name: str, text: str, **attributes: Any
+) -> Callable[[Command], Command]:
     """Return a decorator like `click.argument`, for any number of commands; `text` is the help."""
 
     def add(command: Command) -> Command:
@@ -43,7 +43,9 @@ class _OptionWithDefault(click.Option):
         return record and (record[0], record[1].replace(f"default: ({words})", f"default: {words}"))
 
 
-def option(*names: str, **attributes: Any) -> Callable[[Command], Command]:
+def option[Command: Callable[..., Any]](
+    *names: str, **attributes: Any
+) -> Callable[[Command], Command]:
     """Return a decorator like `click.option`, for one whose `show_default` is a text."""
     return click.option(*names, cls=_OptionWithDefault, **attributes)
 

@@ -8,7 +8,7 @@ as generators, so that one implementation serves blocking and asyncio connection
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dqlite_dbapi.core.rows import Reply
 from dqlite_dbapi.errors import Error
@@ -20,11 +20,10 @@ from dqlite_dbapi.sql.statement import lookup
 if TYPE_CHECKING:
     from dqlite_dbapi.core.executor import Executor
 
-T = TypeVar("T")
 #: What a supervisor yields: a statement, alone or with its parameters, for which it gets the rows;
 #: seconds to sleep; a flow of the executor; or `PROCEED`. Errors are raised at the `yield`.
 Step = str | tuple[str, Sequence[object]] | float | Flow[Any] | None
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 #: Runs the program's statement.
 PROCEED = None
 
@@ -48,12 +47,12 @@ class Supervisor(Protocol):
         """Act after a call of `commit()` or `rollback()`, also if no transaction was open."""
 
 
-def run_steps(connection: Any, steps: Steps[T]) -> Any:
+def run_steps[T](connection: Any, steps: Steps[T]) -> Any:
     """Run `steps` on a connection, and return their result; with asyncio, an awaitable of it."""
     return connection._run(supervised(connection.executor, steps))
 
 
-def supervised(
+def supervised[T](
     executor: Executor, steps: Steps[T], proceed: Callable[[], Flow[None]] | None = None
 ) -> Flow[T]:
     """Run `steps`, whose own statements are not supervised. `proceed` runs the program's."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dqlite_dbapi.core.batch.executemany import execute_many
 from dqlite_dbapi.core.executor import Executor
@@ -22,7 +22,6 @@ from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql.statement import Kind, lookup
 from dqlite_dbapi.util.escaping import get_logger
 
-T = TypeVar("T")
 _log = get_logger("dqlite_dbapi.load")
 _BEGIN = lookup("BEGIN IMMEDIATE")
 _HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
@@ -119,7 +118,7 @@ class ResumableLoad:
 
         self._committed = yield from self.transaction(unless_applied, prepare_retry)
 
-    def transaction(
+    def transaction[T](
         self, job: Callable[[], Flow[T]], prepare_retry: Callable[[], Flow[None]] | None = None
     ) -> Flow[T]:
         """Run `job` in a write transaction, and repeat it until it is certainly committed.

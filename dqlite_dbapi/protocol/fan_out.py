@@ -10,14 +10,13 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dqlite_dbapi.errors import Error, Timeout
 from dqlite_dbapi.protocol.effects import Flow, Race, Sleep
 from dqlite_dbapi.protocol.session import Session
 
-T = TypeVar("T")
-Job = Callable[[Session], Flow[T]]
+type Job[T] = Callable[[Session], Flow[T]]
 
 #: Seconds between two polls.
 _MIN_PAUSE = 0.001
@@ -55,7 +54,7 @@ class FanOut:
         self._keep_alive = keep_alive
         self._clock = clock
 
-    def run(self, flow: Flow[T]) -> Flow[T]:
+    def run[T](self, flow: Flow[T]) -> Flow[T]:
         """Run a flow that calls `ask`, and close the connections after it."""
 
         def outcome() -> Flow[T | Error]:
@@ -71,7 +70,7 @@ class FanOut:
             raise result
         return result
 
-    def ask(self, job: Job[T], is_enough: Callable[[set[str]], bool]) -> Flow[dict[str, T]]:
+    def ask[T](self, job: Job[T], is_enough: Callable[[set[str]], bool]) -> Flow[dict[str, T]]:
         """Run `job` at all members, and return the results by address.
 
         Slow members are left out once those that have answered are enough.

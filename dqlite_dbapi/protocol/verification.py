@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dqlite_dbapi.errors import (
     Error,
@@ -22,7 +22,6 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
-T = TypeVar("T")
 #: The checksum of each database by its name, for each member by its address.
 Checksums = Mapping[str, Mapping[str, str]]
 
@@ -266,7 +265,7 @@ class Comparison:
         checksums = {address: each for address, each in lists.items() if each is not None}
         return checksums if len(checksums) == len(lists) else None
 
-    def _ask(self, job: Job[T]) -> Flow[dict[str, T]]:
+    def _ask[T](self, job: Job[T]) -> Flow[dict[str, T]]:
         """Run `job` at all members. One at which it fails is skipped from now on."""
         results = yield from self._fan_out.ask(partial(_checked, job), self._is_enough)
         for error in self._fan_out.errors.values():
@@ -362,7 +361,7 @@ class Comparison:
             raise timed_out(f"the copies were not compared within {self._timeout:g} s", None)
 
 
-def _checked(job: Job[T], session: Session) -> Flow[T]:
+def _checked[T](job: Job[T], session: Session) -> Flow[T]:
     try:
         return (yield from job(session))
     except ValueError, TypeError, KeyError, OverflowError, RecursionError:

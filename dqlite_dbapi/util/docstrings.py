@@ -5,14 +5,12 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
-T = TypeVar("T")
 #: Whole words that fit on a line. `textwrap` would slow the import down.
 _LINE = re.compile(r"(\S.{0,87})(?: |$)")
 
 
-def with_keywords(texts: Mapping[str, str]) -> Callable[[T], T]:
+def with_keywords[T](texts: Mapping[str, str]) -> Callable[[T], T]:
     """Return a decorator that lists `texts`, by their names, under "Keyword Args" in a docstring.
 
     That section comes before "Returns" and "Raises". The docstring may have begun it already.

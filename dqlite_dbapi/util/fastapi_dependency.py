@@ -12,18 +12,17 @@ import re
 import sys
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from dqlite_dbapi.errors import NotSupportedError
 
-F = TypeVar("F", bound=Callable[..., Any])
 #: The first release of FastAPI in which dependencies have a `scope`.
 _HAS_SCOPES = (0, 121)
 #: From the first of these releases to before the second, all dependencies end before the response.
 _ENDS_EARLY = ((0, 106), (0, 118))
 
 
-def without_parameters(method: F) -> F:
+def without_parameters[F: Callable[..., Any]](method: F) -> F:
     """Hide the parameters of `method`, which frameworks would expect from the HTTP client."""
     itself = inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
     method.__dict__["__signature__"] = inspect.Signature([itself])

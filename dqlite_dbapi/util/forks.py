@@ -10,9 +10,7 @@ import os
 import threading
 from collections.abc import Callable
 from functools import cache, wraps
-from typing import TypeVar
 
-T = TypeVar("T")
 _handlers: list[Callable[[], None]] = []
 _process = os.getpid()
 #: By process, since a thread of the parent may have held the parent's lock at the fork.
@@ -32,7 +30,7 @@ def notice_fork() -> None:
                 _call_handlers()
 
 
-def once(function: Callable[[], T]) -> Callable[[], T]:
+def once[T](function: Callable[[], T]) -> Callable[[], T]:
     """Like `functools.cache`, but threads that call at the same time wait for the first one."""
     cached = cache(function)
     locks: dict[int, threading.RLock] = {}  # by process, as `_locks`

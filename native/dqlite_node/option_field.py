@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import math
 from dataclasses import field, fields
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dqlite_node.errors import NodeError
 
-T = TypeVar("T")
 MAX_SIZE = 2**62  #: bytes; help texts do not mention a maximum as large as this
 
 
@@ -70,7 +69,7 @@ class Option(NamedTuple):
         return str(number)
 
 
-def option(default: T, text: str, metavar: str | None = None, **details: Any) -> T:
+def option[T](default: T, text: str, metavar: str | None = None, **details: Any) -> T:
     """Return the field for an option; `text` is its help, and `details` are those of `Option`."""
     spec = Option(default, text, metavar, **details)
     return field(default=default, repr=not spec.is_secret, metadata={"option": spec})

@@ -68,7 +68,7 @@ def same(found, value):
 @given(values=st.lists(VALUES, min_size=1, max_size=40))
 def test_bound_values_round_trip(connection, values):
     row = connection.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
-    assert all(map(same, row, values))
+    assert all(map(same, row, values, strict=False))
 
 
 @MEMBER

@@ -11,7 +11,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager
-from typing import Any, TypeAlias
+from typing import Any
 
 from dqlite_dbapi import Error, NotSupportedError, connect
 from dqlite_node import LocalCluster
@@ -24,7 +24,7 @@ FROZEN = 0.03  #: seconds for which the member stands still
 INSERT = "INSERT INTO t VALUES (?)"
 LONG = "WITH RECURSIVE c(n) AS (SELECT ?1 UNION ALL SELECT n + 1 FROM c LIMIT 3000) SELECT n FROM c"
 
-Steps: TypeAlias = Coroutine[Any, Any, None]
+type Steps = Coroutine[Any, Any, None]
 
 
 class Job:

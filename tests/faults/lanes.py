@@ -6,12 +6,9 @@ import multiprocessing
 import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
-
-A, R = TypeVar("A"), TypeVar("R")
 
 
-def in_lanes(run: Callable[[A], R], parts: Iterable[A], lanes: int) -> Iterator[R]:
+def in_lanes[A, R](run: Callable[[A], R], parts: Iterable[A], lanes: int) -> Iterator[R]:
     """Call `run` for each part, `lanes` at a time; yield the results as they come.
 
     Each call has a new process, since threads of libraries stay in their network namespace.

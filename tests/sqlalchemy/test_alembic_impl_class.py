@@ -21,7 +21,8 @@ def scheme(request):
 
 @pytest.fixture(autouse=True)
 def own_registry(monkeypatch):
-    monkeypatch.setattr(impl, "_impls", dict(impl._impls))
+    registry = getattr(impl, "BaseImpl", impl)  # the module has it before Alembic 1.21
+    monkeypatch.setattr(registry, "_impls", dict(registry._impls))
 
 
 @pytest.mark.parametrize("base", [SQLiteImpl, DefaultImpl, DqliteImpl])

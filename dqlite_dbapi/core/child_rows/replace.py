@@ -26,7 +26,7 @@ _REPLACE_HINT = (
 def with_triggers(executor: OutcomeTracker, keys: Sequence[Key], run: Run) -> Flow[Reply]:
     """Run a write while temporary triggers keep the actions of `keys` from reaching a row."""
     names = [_TRIGGER.format(number) for number in range(len(keys))]
-    create = ";".join(map(_trigger, names, keys))
+    create = ";".join(map(_trigger, names, keys, strict=False))
     drop = ";".join(f"DROP TRIGGER IF EXISTS {name}" for name in names)
     try:
         return (yield from between(executor, create, run, drop))

@@ -6,14 +6,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import islice
-from typing import TypeVar
 
 from dqlite_node.archive.bucket import MIN_RATE
 from dqlite_node.archive.objects import Objects
 from dqlite_node.archive.store import Store
 from dqlite_node.settings import Settings
 
-T = TypeVar("T")
 STALL_TIMEOUT = 15.0  #: seconds without an answer, after which a stop gives up
 POLL = 0.25  #: seconds
 _REMOVE_BATCH = 1000  #: names, so that a long removal shows progress
@@ -40,7 +38,7 @@ class StoreWatch:
             may_wait,
         )
 
-    def note(self, answer: T) -> T:
+    def note[T](self, answer: T) -> T:
         """Note an answer of the store, and return it."""
         self._answered_at = time.monotonic()
         self.is_silent = False

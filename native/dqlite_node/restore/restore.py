@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from dqlite_dbapi import (
     Client,
@@ -61,8 +61,6 @@ from dqlite_node.restore.history_reader import HISTORY_HINT, TOO_OLD, MemberHist
 from dqlite_node.restore.output_files import RestoreFiles
 from dqlite_node.restore.reader import Archive
 
-T = TypeVar("T")
-H = TypeVar("H", bound="History")
 NO_DATABASE = "there was no database at that time"
 _FIRST_TERM = 1
 _PRIVATE_ADDRESS = f"{PRIVATE}restored"  #: its first start chooses the real one
@@ -405,7 +403,7 @@ class NeverExisted(ArchiveError):
     """The wanted database or commit did not exist, so no other member needs to be tried."""
 
 
-def try_each(histories: list[H], call: Callable[[H], T]) -> T:
+def try_each[H: "History", T](histories: list[H], call: Callable[[H], T]) -> T:
     """Return the first successful result of `call`; or raise the most informative error."""
     problems: list[Error] = []
     for history in histories:

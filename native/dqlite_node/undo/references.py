@@ -10,16 +10,16 @@ import sqlite3
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from dqlite_dbapi import Connection
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.identifiers import fold
 from dqlite_node.undo.tables import Table, all_of
 
-Database: TypeAlias = sqlite3.Connection | Connection[Any]
+type Database = sqlite3.Connection | Connection[Any]
 #: Numbers of rows without a parent, by the values of their foreign key, which are cast to bytes.
-Orphans: TypeAlias = Counter[tuple[bytes, ...]]
+type Orphans = Counter[tuple[bytes, ...]]
 
 _FOREIGN_KEYS = """
 SELECT m.name, f.id, f."table", f."from", p.name,

@@ -6,14 +6,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from dqlite_dbapi import Client, Connection, Error, connect
 from dqlite_dbapi.snapshot import restore
 from tests.faults.life.model import Model, Statement, run
 from tests.faults.matrix.rig import PATIENCE, Rig
 
-T = TypeVar("T")
 NAMES, TICKS = ("a", "b", "c"), "ticks"
 LEDGER = "ledger"  #: the database in which disks lose writes
 KEYS = 120  #: rows in a table, at most
@@ -23,7 +22,7 @@ WORK = {"small": 5, "large": 6, "update": 3, "delete": 2, "ddl": 4, "vacuum": 2,
         "drop": 1, "recreate": 1, "reload": 1}  # fmt: skip
 
 
-def patiently(attempt: Callable[[], T]) -> T:
+def patiently[T](attempt: Callable[[], T]) -> T:
     """Repeat a call while it fails in a way that faults explain."""
     give_up = time.monotonic() + 2 * PATIENCE
     while True:

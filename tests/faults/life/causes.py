@@ -103,7 +103,7 @@ class Causes:
             return "expiry"
         lacks = [self._has_copied(host, moment) for host in hosts]
         if self.names_damage(refusal) or (len(hosts) > 1 and any(is_damaged)):
-            return "damage" if all(map(max, is_damaged, lacks)) else ""
+            return "damage" if all(map(max, is_damaged, lacks, strict=False)) else ""
         return "new copy" if all(lacks) else ""
 
     def names_damage(self, message: str) -> bool:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping
-from typing import TypeAlias
 
 #: Edges: successors of each node, each with the kind of the edge.
-Graph: TypeAlias = Mapping[int, Mapping[int, str]]
+type Graph = Mapping[int, Mapping[int, str]]
 
 
 def cycles(graph: Graph, kinds: frozenset[str]) -> Iterator[list[int]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.sets import check_elements
@@ -12,7 +12,7 @@ from tests.faults.matrix.history import OK, Operation
 SIZE = 4000  #: bytes of content in a row, which then fills a page of the database
 UPDATED = 10  #: old rows that each transaction updates
 #: Key, process and number of the transaction that wrote it last, and content.
-Row: TypeAlias = tuple[int, int, int, bytes]
+type Row = tuple[int, int, int, bytes]
 
 
 class Entry(NamedTuple):

@@ -12,7 +12,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 from dqlite_dbapi import Error, OperationalError, run_transaction
 from tests.faults.matrix.checkers import Findings
@@ -20,7 +20,6 @@ from tests.faults.matrix.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.faults.matrix.workloads.clients import PATIENCE, Client, Target
 from tests.faults.matrix.workloads.settlements import settlements
 
-T = TypeVar("T")
 #: Seconds in which clients must end once they are told to; one may wait for a lost COMMIT.
 GRACE = PATIENCE + 15.0
 REST = 0.05  #: seconds after an error, so that a cluster that is down is not flooded
@@ -28,7 +27,7 @@ REST = 0.05  #: seconds after an error, so that a cluster that is down is not fl
 CHECKER = -1
 
 
-def patiently(function: Callable[[], T]) -> T:
+def patiently[T](function: Callable[[], T]) -> T:
     """Call `function` again while it fails for certain, for `PATIENCE` seconds at most."""
     give_up = time.monotonic() + PATIENCE
     while True:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dqlite_dbapi import CommitUnknown, Connection, connect, run_transaction
 from tests.faults.matrix.expected import ANYTHING, Expected
 
-T = TypeVar("T")
-Function = Callable[[Connection[Any]], T]
+type Function[T] = Callable[[Connection[Any]], T]
 #: A leader that hangs is given up after `timeout`; a transaction after `PATIENCE` seconds.
 OPTIONS = {"timeout": 2.0, "connect_timeout": 5.0}
 PATIENCE = 60.0
@@ -46,7 +45,7 @@ class Client:
     def __init__(self, target: Target) -> None:
         self._connection = target.connect()
 
-    def transaction(self, function: Function[T]) -> T:
+    def transaction[T](self, function: Function[T]) -> T:
         """Apply `function` exactly once, and return what it returned."""
         return run_transaction(self._connection, function, deadline=PATIENCE)
 
@@ -69,7 +68,7 @@ class Resending(Client):
     def __init__(self, target: Target) -> None:
         self._connection = target.connect(failover="raise")
 
-    def transaction(self, function: Function[T]) -> T:
+    def transaction[T](self, function: Function[T]) -> T:
         """Apply `function` once or several times."""
         while True:
             try:
@@ -77,7 +76,7 @@ class Resending(Client):
             except CommitUnknown:
                 continue
 
-    def _plain(self, function: Function[T]) -> T:
+    def _plain[T](self, function: Function[T]) -> T:
         return run_transaction(self._connection, function, deadline=PATIENCE, exactly_once=False)
 
     def write(self, sql: str, parameters: Sequence[object] = ()) -> int:
@@ -92,7 +91,7 @@ class Resending(Client):
 class Assuming(Resending):
     """Broken: takes a lost answer for success, and never looks for its token."""
 
-    def transaction(self, function: Function[T]) -> T:
+    def transaction[T](self, function: Function[T]) -> T:
         """Apply `function` once or not at all."""
         kept: list[T] = []
 

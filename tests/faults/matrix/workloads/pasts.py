@@ -8,17 +8,15 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Generic, TypeVar
 
 from dqlite_dbapi import Error
 from dqlite_node.restore.restore import restore_file, survey
 from tests.faults.matrix.workloads.clients import Target
 
-T = TypeVar("T")
 WITHOUT_TIMES = "wrote no times"  #: no moment can be restored at which another program has led
 
 
-class Pasts(Generic[T]):
+class Pasts[T]:
     """Goes back to `moments` times of day after `since` in each place, and calls `read` there."""
 
     def __init__(self, read: Callable[[sqlite3.Connection], T], since: float, moments: int) -> None:

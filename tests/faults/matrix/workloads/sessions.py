@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.orm import (
@@ -24,7 +24,6 @@ from tests.faults.matrix.checkers.orders import STOCK, check_orders
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import PATIENCE, Target
 
-T = TypeVar("T")
 ITEMS = 4
 
 
@@ -66,7 +65,7 @@ class OrmClient:
     def __init__(self, sessions: sessionmaker[Session]) -> None:
         self._sessions = sessions
 
-    def transaction(self, function: Callable[[Session], T]) -> T:
+    def transaction[T](self, function: Callable[[Session], T]) -> T:
         """Apply `function` exactly once, and return what it returned."""
         return run_transaction(self._sessions, function, deadline=PATIENCE)
 

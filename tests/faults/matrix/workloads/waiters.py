@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dqlite_dbapi import Connection, ConnectionClosed, OperationalError
 from dqlite_dbapi.options import CONSISTENCIES
@@ -18,7 +18,6 @@ from tests.faults.matrix.checkers.sets import check_sets
 from tests.faults.matrix.workloads.base import REST, Workload
 from tests.faults.matrix.workloads.clients import Client
 
-T = TypeVar("T")
 #: Seconds in one call, after which a waiter has missed a row. Without a leader it fails sooner.
 MAX_WAIT = 15.0
 MAX_WORK = 0.2  #: seconds between a read and the next wait, so that commits fall there too
@@ -57,7 +56,7 @@ class Waiter:
         finally:
             self.waits_since = math.inf
 
-    def _retry(self, call: Callable[[], T]) -> T:
+    def _retry[T](self, call: Callable[[], T]) -> T:
         while not self._is_closed:
             with suppress(OperationalError):
                 return call()

@@ -7,7 +7,7 @@ import random
 import threading
 import time
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dqlite_dbapi import Error, aio, connect, run_transaction
 from tests.faults.matrix.history import OK, Operation, figures
@@ -15,7 +15,6 @@ from tests.faults.matrix.workloads.clients import Client, Function, Target
 from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
 from tests.support.waiting import wait_until
 
-T = TypeVar("T")
 OVERWRITE = "INSERT OR REPLACE INTO bulk VALUES (?, randomblob(?))"
 
 
@@ -25,7 +24,7 @@ class Unconfigured(Client):
     def __init__(self, target: Target) -> None:
         self._connection = connect(target.addresses, target.database, **target.options)
 
-    def transaction(self, function: Function[T]) -> T:
+    def transaction[T](self, function: Function[T]) -> T:
         """Apply `function` exactly once, and return what it returned."""
         return run_transaction(self._connection, function)
 
