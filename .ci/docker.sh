@@ -2,10 +2,11 @@
 # Usage: bash .ci/docker.sh FOLDER COMMAND...
 # Runs COMMAND in a copy of this clone, beside a private Docker engine. Needs root on Debian.
 # The engine has its root in FOLDER, its own processes, and a network with no route out. It pulls
-# nothing: Debian with its own Python stands in for the base image. FOLDER keeps the build cache.
+# nothing: Debian with conda-forge's Python stands in for the base image. FOLDER keeps the build cache.
 set -euo pipefail
 
-IMAGE=python:3.13-slim-trixie
+VERSION=3.15
+IMAGE=python:$VERSION-slim-trixie
 
 fail() { echo "$*" >&2; exit 1; }
 
@@ -32,13 +33,16 @@ install_debian() {
     mirror=$(PYTHONPATH=native "$python" -c 'from buildlib import apt; print(apt.mirror())')
     unshare --mount mmdebstrap --variant=apt "${@:2}" trixie "$1" "$mirror"
     echo 'nameserver 127.0.0.1' >"$1/etc/resolv.conf"
+    micromamba create --yes --quiet --always-copy --prefix "$1/opt/python" --relocate-prefix /opt/python \
+        --override-channels --channel conda-forge pip "python=$VERSION" "python_abi=$VERSION=*_cp${VERSION/./}"
+    ln -s /opt/python/bin/{python,python3,pip} "$1/usr/bin"
 }
 
 # The stand-in has all that the Dockerfiles download in /offline: gcc, the C sources, and wheels.
 make_stand_in() {
     local base=$root/base index
     # shellcheck disable=SC2016
-    install_debian "$base" --include=python3-pip,python3-dev,python-is-python3,passwd \
+    install_debian "$base" --include=passwd \
         --customize-hook='mkdir -p "$1/offline/partial"' \
         --customize-hook='chroot "$1" apt-get install -dy --no-install-recommends -oDir::Cache::archives=/offline gcc'
     index=dists/trixie/main/binary-$(dpkg --print-architecture)/Packages
@@ -54,15 +58,14 @@ for name in (pin.debian.format(pin.version) for pin in pins.PINS):
     apt.download(name, file)
 PY
     requirements | "$python" -m pip download --quiet --no-cache-dir --only-binary :all: \
-        --python-version 3.13 --dest "$base/offline/wheels" --requirement /dev/stdin
-    rm "$base"/usr/lib/python3*/EXTERNALLY-MANAGED
+        --python-version $VERSION --dest "$base/offline/wheels" --requirement /dev/stdin
 }
 
 make_root() {
     sh .ci/bootstrap.sh containers
     rm -rf --one-file-system "$root"
     install_debian "$root" \
-        --include=docker.io,docker-cli,docker-buildx,docker-compose,mount,iproute2,procps,curl,openssl,git,python3-venv
+        --include=docker.io,docker-cli,docker-buildx,docker-compose,mount,iproute2,procps,curl,openssl,git
     make_stand_in
     requirements >"$root/requirements.txt"
     chroot "$root" /usr/bin/env -i /bin/sh -ec '/usr/bin/python3 -m venv /venv
@@ -95,7 +98,7 @@ start_engine() {
     timeout 120 sh -c 'until docker info; do sleep 0.3; done' >/dev/null 2>&1 ||
         fail "Docker did not start: see $root/dockerd.log"
     docker image inspect $IMAGE >/dev/null 2>&1 || tar -cC /base . | docker import - $IMAGE \
-        --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/offline/wheels DQLITE_PLACES=apt'
+        --change 'ENV PATH=/usr/sbin:/usr/bin:/opt/python/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/offline/wheels DQLITE_PLACES=apt'
 }
 
 stop_engine() {
@@ -127,11 +130,12 @@ fi
 
 [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null ||
     fail 'a private Docker engine needs root on Debian; to use your own, run: make containers OWN_DOCKER=1'
+command -v micromamba >/dev/null || fail 'a private Docker engine needs micromamba, to fetch Python from conda-forge'
 python=${VENV:-.venv}/bin/python
 mkdir -p "$folder"
 exec 9>"$folder/lock"
 flock --nonblock 9 || fail "another Docker engine is running in $folder"
-digest=$({ requirements; cat native/buildlib/pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
+digest=$({ echo $IMAGE; requirements; cat native/buildlib/pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
 if [ "$(cat "$root/digest" 2>/dev/null)" != "$digest" ]; then
     make_root
     echo "$digest" >"$root/digest"

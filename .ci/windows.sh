@@ -2,10 +2,10 @@
 # Usage: sh .ci/windows.sh PYTEST_ARGUMENTS
 # Runs tests with a Python for Windows under Wine, against members on Linux. The first run gets that
 # Python from conda-forge and installs this checkout into it with its own pip, all in .pythons.
-# WINDOWS_PYTHON=3.13 chooses another version; from 3.12 on, Python needs a newer Wine than 8.
+# WINDOWS_PYTHON=3.15 chooses another version than that of .python-version.
 set -eu
 
-version=${WINDOWS_PYTHON:-3.11}
+version=${WINDOWS_PYTHON:-$(cat .python-version)}
 folder=$PWD/.pythons/windows-$version
 linux=${VENV:-.venv}/bin/python
 own='.[alembic,cli]'
@@ -26,6 +26,9 @@ if [ ! -e "$folder/python.exe" ]; then
     micromamba create --yes --quiet --no-pyc --prefix "$folder" --platform win-64 --override-channels \
         --channel conda-forge "python=$version" "python_abi=$version=*_cp$(echo "$version" | tr -d .)"
     rm -rf "$folder/lib" # micromamba has put pip where it would be on Linux
+    # Wine 8 lacks what these two call, and shutil and platform do without them.
+    echo 'import _winapi, sys; vars(_winapi).pop("CopyFile2", None); sys.modules["_wmi"] = None' \
+        >"$folder/Lib/site-packages/wine.pth"
 fi
 if ! cmp -s pyproject.toml "$folder/pyproject.toml"; then
     echo "windows: installing this checkout and its dependencies" >&2

@@ -1,5 +1,5 @@
 # The first stage compiles dqlite-python. `source` is the top folder of its repository.
-FROM python:3.13-slim-trixie AS build
+FROM python:3.15-slim-trixie AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
 COPY --from=source LICENSE README.md pyproject.toml ./
@@ -9,7 +9,7 @@ COPY --from=source examples/quickstart examples/quickstart
 COPY --from=source native native
 RUN --mount=type=cache,target=/source/.engines pip wheel --verbose --no-deps --wheel-dir /wheels .
 
-FROM python:3.13-slim-trixie
+FROM python:3.15-slim-trixie
 
 RUN --mount=from=build,source=/wheels,target=/wheels --mount=source=requirements.txt,target=/requirements.txt \
     pip install --no-cache-dir "$(ls /wheels/*.whl)[alembic]" -r /requirements.txt
