@@ -44,7 +44,7 @@ make_stand_in() {
     # shellcheck disable=SC2016
     install_debian "$base" --include=passwd \
         --customize-hook='mkdir -p "$1/offline/partial"' \
-        --customize-hook='chroot "$1" apt-get install -dy --no-install-recommends -oDir::Cache::archives=/offline gcc'
+        --customize-hook='chroot "$1" apt-get install -dy --no-install-recommends -oDir::Cache::archives=/offline gcc libc6-dev'
     index=dists/trixie/main/binary-$(dpkg --print-architecture)/Packages
     (cd "$base/offline" && dpkg-scanpackages . | install -D /dev/stdin "$index")
     echo 'deb [trusted=yes] copy:/offline trixie main' >"$base/etc/apt/sources.list"

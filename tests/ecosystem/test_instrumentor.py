@@ -7,7 +7,6 @@ import os
 import re
 import subprocess
 import sys
-from collections import Counter
 from contextlib import closing
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -213,7 +212,7 @@ def test_nothing_is_traced_after_uninstrument(instrumentor, take, single, databa
 def test_opentelemetry_instrument_command_traces_the_driver_automatically(
     single, database, names, found
 ):
-    """It also chooses between the old and the stable names; only the latter have metrics."""
+    """It also chooses between the old and the stable names. Metrics have only the latter."""
     need("opentelemetry.distro", INSTALL)
     code = (
         "import dqlite_dbapi\n"
@@ -228,6 +227,9 @@ def test_opentelemetry_instrument_command_traces_the_driver_automatically(
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     assert done.returncode == 0, done.stderr
     assert "(42,)" in done.stdout
-    told = Counter(re.findall(r'"((?:db|net|server)\.[a-z.]+)": ', done.stdout))
-    assert set(told) - {"db.system", "db.system.name", "db.operation.name"} == found
-    assert not names or told["server.port"] > told["db.query.text"]  # in the metrics, too
+    spans, metrics = set(), set()
+    for record in re.findall(r"^\{$.*?^\}$", done.stdout, re.M | re.S):
+        told = metrics if '"resource_metrics"' in record else spans
+        told.update(re.findall(r'"((?:db|net|server)\.[a-z.]+)": ', record))
+    assert spans - {"db.system", "db.system.name", "db.operation.name"} == found
+    assert not names or "server.port" in metrics
