@@ -22,7 +22,7 @@ STEADY: dict[str, Any] = {"network_latency_ms": 100}
 
 
 def change_leader(addresses: Sequence[str]) -> None:
-    """Let another of these members lead. It keeps no log for a member that was behind before."""
+    """Let another of these members lead."""
     with Client(addresses) as client:
         old = client.leader()
         other = next(m for m in client.cluster() if m.address in addresses and m.address != old)

@@ -497,8 +497,8 @@ class Exchanging(OneOfThree):
     def play(self, stage: Stage) -> None:
         self.resume(stage)
         _cut_logs(stage)
-        stage.stop(2)
-        change_leader(stage.running)
+        stage.stop(2, 1, 0)  # a running member may hold its log for one that was behind
+        stage.start(0, 1)
         _cut_logs(stage, Base(stage.directory(2)).last_entry + 1)
         stage.messages.clear()
         with stage.watch(2):

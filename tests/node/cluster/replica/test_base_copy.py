@@ -31,7 +31,7 @@ from dqlite_node.settings import Settings
 from tests.faults.replicas import replicas_agree
 from tests.support.killed import killed_at
 from tests.support.launchers import running_first
-from tests.support.leaders import change_leader, wait_until_level
+from tests.support.leaders import wait_until_level
 from tests.support.syncs import syncs
 
 pytestmark = pytest.mark.slow
@@ -79,7 +79,9 @@ def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, even
     settings = Settings(three.addresses[2], "", str(three.directories[2]), None, 1)
     assert not lacks_log(settings, MemberList(settings), three.addresses[three.leader()])
     has = Base(three.directories[2]).last_entry
-    change_leader(three.addresses[:2])
+    for app in three.apps[:2]:  # a running member may hold its log for one that was behind
+        app.close(0)
+    three.start([0, 1], kept_log=KEPT)
     write_much(three.addresses[:2], least=ROWS)
     eventually(lambda: all(begins_after(each, has) for each in three.directories[:2]), 30)
     assert lacks_log(settings, MemberList(settings), three.addresses[three.leader()])
