@@ -7,6 +7,7 @@ from contextlib import closing
 from unittest.mock import patch
 
 from click.testing import CliRunner
+from litecli.packages.special.main import COMMANDS
 
 from dqlite_dbapi.cli.main import cli
 from dqlite_node.undo import changes
@@ -19,7 +20,7 @@ def _dump(rows):
 
 def _run(site, command, *flags, text):
     words, env = [command, site.engine_url, *flags], {"XDG_CONFIG_HOME": str(site.folder)}
-    with site.measured():
+    with patch.dict(COMMANDS), site.measured():  # the shell replaces commands of litecli
         done = CliRunner().invoke(cli, words, input=text, env=env)
     assert done.exit_code == 0, done.stderr
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
+from litecli.packages.special.main import COMMANDS
 
 import dqlite_dbapi
 from dqlite_dbapi.cli.main import cli
@@ -18,7 +20,8 @@ def run():
     def invoke(*words, text=None):
         return CliRunner().invoke(cli, [str(word) for word in words], input=text)
 
-    return invoke
+    with patch.dict(COMMANDS):  # the shell replaces some for the whole process
+        yield invoke
 
 
 @pytest.fixture

@@ -6,13 +6,11 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from unittest.mock import patch
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
 from urllib.request import urlopen
 
 import pytest
-from litecli.packages.special.main import COMMANDS
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, ConnectionLost, connect
@@ -57,8 +55,7 @@ def test_status_shows_the_lock_holder_and_terminate_ends_it(run, url, lock):
 
 
 def test_shell_shows_and_terminates_the_lock_holder(run, url, lock):
-    with patch.dict(COMMANDS):  # the shell replaces some for the whole process
-        done = run("shell", url, text=f".statements\n.terminate {lock.session}\n")
+    done = run("shell", url, text=f".statements\n.terminate {lock.session}\n")
     assert done.exit_code == 0, done.stderr
     assert lock.address in done.stdout
     assert WRITE in done.stdout

@@ -12,11 +12,9 @@ import subprocess
 import sys
 import time
 from contextlib import closing
-from unittest.mock import patch
 
 import pexpect
 import pytest
-from litecli.packages.special.main import COMMANDS
 
 from dqlite_dbapi import Client, parse_options
 from dqlite_dbapi.cli import exit_status
@@ -209,8 +207,7 @@ def pipe(run, books, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     logger = logging.getLogger("litecli")
     monkeypatch.setattr(logger, "handlers", [])
-    with patch.dict(COMMANDS):
-        yield lambda script: run("shell", books, text=script)
+    yield lambda script: run("shell", books, text=script)
     logging.captureWarnings(False)
     for handler in logger.handlers:
         handler.close()
