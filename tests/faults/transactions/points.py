@@ -17,10 +17,14 @@ _ENDING = (
 )
 
 
-def _runs_handlers(frame, event):
-    """CPython does so when a function begins or resumes, and after a call into C."""
+def _runs_handlers(frame, event, called):
+    """CPython does so when a function begins or resumes, and after a call into C.
+
+    A `with` block is protected from the end of `__enter__` on. Python 3.14 has a gap there, which
+    tests/dbapi/test_signals.py shows with real signals.
+    """
     if event != "call":
-        return event == "c_return"
+        return event == "c_return" and called.__name__ != "__enter__"
     code, offset = frame.f_code.co_code, frame.f_lasti
     return offset < 0 or (code[offset] == _RESUME and code[offset + 1] & 3 < 2)
 
@@ -42,8 +46,9 @@ class _Interrupter:
         self._exception = rng.choice([SoftTimeLimit, SoftTimeLimit, KeyboardInterrupt])
         self._seen = set()
 
-    def __call__(self, frame, event, _):
-        if "dqlite" not in frame.f_globals.get("__name__", "") or not _runs_handlers(frame, event):
+    def __call__(self, frame, event, called):
+        is_ours = "dqlite" in frame.f_globals.get("__name__", "")
+        if not (is_ours and _runs_handlers(frame, event, called)):
             return
 
         frames = []
