@@ -79,7 +79,9 @@ def faults_of_copies(trial, copies):
     assert any(copies.glob("file-*"))
     for path in copies.iterdir():
         reader, kind = Reader(path.read_bytes()), path.name.partition("-")[0]
-        if reader.data.startswith(HANDSHAKE) and reader.data[12:13] == bytes([CONNECT]):
+        # A segment begins like a handshake too, and has a byte of a checksum at that place.
+        is_connect = reader.data.startswith(HANDSHAKE) and reader.data[12:13] == bytes([CONNECT])
+        if kind == "socket" and is_connect:
             messages |= reader.raft_stream()
             kind = "Raft"
         yield from faults_in(kind, reader, has_filler=kind == "socket")
