@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from hypothesis import given
@@ -100,6 +102,51 @@ def test_no_role_change_loses_the_quorum_or_demotes_the_leader(state, targets):
         assert change.role > before.role or (before.online and before.eligible)
         state = apply(state, change)
         assert has_quorum(state)
+
+
+#: A member that runs, one that has been silent for less than `adjust_interval`, and a dead one.
+CONDITIONS = ({}, {"eligible": False}, {"eligible": False, "online": False})
+
+
+def spare_votes(state):
+    """Return by how many the voters that answer outnumber the others."""
+    return sum(1 if each.online and each.eligible else -1 for each in state if each.role == VOTER)
+
+
+def shuffled_cluster(chance, voters, conditions):
+    """Return a leader and members in these conditions, with random ids, weights and domains."""
+    ids = chance.sample(range(1, 100), len(conditions) + 1)
+    weights, domains = chance.choice([1, 3]), chance.choice([1, 3])
+    return [
+        MemberState(
+            number,
+            VOTER if place < voters else chance.choice([STANDBY, SPARE]),
+            is_leader=place == 0,
+            weight=chance.randrange(weights),
+            failure_domain=chance.randrange(domains),
+            **condition,
+        )
+        for place, (number, condition) in enumerate(zip(ids, [{}, *conditions], strict=True))
+    ]
+
+
+@pytest.mark.parametrize("wanted", [3, 5, 7])
+@pytest.mark.parametrize("size", range(2, 8))
+def test_no_change_leaves_the_members_that_answer_without_a_majority(size, wanted):
+    chance = random.Random(size * wanted)
+    for voters, conditions in product(range(1, size + 1), product(CONDITIONS, repeat=size - 1)):
+        state = start = shuffled_cluster(chance, voters, conditions)
+        for change in changes(state, Targets(wanted)):
+            before, state = spare_votes(state), apply(state, change)
+            assert spare_votes(state) > 0 or spare_votes(state) >= before, (start, change)
+        if spare_votes(start) > 0:
+            online = sum(each.online and each.role == VOTER for each in state)
+            assert online <= Targets(wanted).voters_of(size), start
+
+
+def test_surplus_votes_are_taken_from_silent_members_first():
+    state = [replace(each, eligible=each.id not in (2, 3)) for each in members("LVVVV")]
+    assert changes(state, Targets()) == [Assignment(3, STANDBY), Assignment(2, STANDBY)]
 
 
 @given(clusters(), targets)
