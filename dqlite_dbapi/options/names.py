@@ -52,6 +52,19 @@ def parse_address(text: str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def has_host_name(address: str) -> bool:
+    """Return whether name servers decide where it leads."""
+    import ipaddress
+
+    if address.startswith("@"):
+        return False
+    try:
+        ipaddress.ip_address(split_address(address)[0])
+    except ValueError:
+        return True
+    return False
+
+
 def is_loopback(address: str) -> bool:
     """Return whether only this machine can connect to it: `localhost`, 127.x.y.z or ::1."""
     import ipaddress

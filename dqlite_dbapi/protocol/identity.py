@@ -11,6 +11,7 @@ from functools import partial
 from typing import Protocol
 
 from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.options.names import has_host_name
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Open, Race
 from dqlite_dbapi.protocol.nodestore_interface import MemberView
@@ -44,6 +45,17 @@ def are_disjoint(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
     return bool(one and other) and one.isdisjoint(other)
 
 
+def wrong_member(address: str, number: int | None, members: Sequence[_Member]) -> str:
+    """Return a message if the id that answers at a member's address is another member's; else "".
+
+    That member has got the old IP address of this one, whose name is still cached.
+    """
+    listed_at = {each.id: each.address for each in members if each.id}
+    found = listed_at.get(number or 0, address)
+    is_wrong = found != address and address in listed_at.values()
+    return f"its address leads to another member, {found}" if is_wrong else ""
+
+
 class TrustedMembers:
     """The members to which a client's seeds have led it; threads may share it.
 
@@ -70,6 +82,17 @@ def greet(address: str, clock: Callable[[], float], timeout: float) -> Flow[Sess
     yield Open(address, timeout, session)
     yield from session.open(None)
     return session
+
+
+def check_name(session: Session) -> Flow[None]:
+    """Raise `OperationalError` if a member's host name has led to another member of its cluster."""
+    if not session.members or not has_host_name(session.address):
+        return
+    number = yield from membership.member_id(session)
+    if reason := wrong_member(session.address, number, session.members):
+        session.drop()  # so that it is not kept for the next call
+        hint = "start that member if it is down; else check what its host name resolves to"
+        raise OperationalError(reason, address=session.address, hint=hint)
 
 
 def greet_at(
@@ -111,13 +134,15 @@ def greet_member(
 ) -> Flow[Session]:
     """Connect to the member whose own address is `address`: directly, or through a seed.
 
-    Raises the error of `address`, which is an `OperationalError` if another cluster answers there.
+    Raises the error of `address`, which is an `OperationalError` if another cluster or another
+    member answers there.
     """
     ids = [each.id for each in members if each.address == address]
 
     def attempt(target: str) -> Flow[Session]:
         session = yield from greet(target, clock, timeout)
         if target == address and not are_disjoint(members, session.members):
+            yield from check_name(session)
             return session
 
         # A new member may have an outdated list, which does not contain it yet.

@@ -17,7 +17,7 @@ from dqlite_dbapi import Error, InterfaceError
 from dqlite_dbapi.network import dialing, dns_cache, keepalive
 from dqlite_dbapi.options import PEER_TIMEOUT, parse_address, split_address
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_node.errors import NodeError
+from dqlite_node.errors import ClusterError, NodeError
 
 MAX_THREADS = 16
 #: How the address of a private member begins; the user id of its owner follows.
@@ -29,6 +29,10 @@ _BIND_HINTS: dict[int | None, str] = {
     " to a container, use 0.0.0.0:{port} as bind_address (--bind)",
     errno.EACCES: "ports below 1024 need privileges; choose a higher one",
 }
+
+#: Gets a member's address and id, and returns the numeric address at which that member has
+#: answered. Raises if another peer is there, or if no connection to it is allowed now.
+type PeerCheck = Callable[[str, int], str]
 
 _log = get_logger("dqlite_node")
 
@@ -146,12 +150,9 @@ class Dialer:
     """Connects to peers for one member; libdqlite calls it on its worker threads."""
 
     def __init__(
-        self, timeout: float, check: Callable[[str], None], peer_timeout: float = PEER_TIMEOUT
+        self, timeout: float, check: PeerCheck, peer_timeout: float = PEER_TIMEOUT
     ) -> None:
-        """`timeout`: seconds to connect. `peer_timeout`: the member's option.
-
-        `check` is called with each address first, and raises if that peer must not be connected to.
-        """
+        """`timeout`: seconds to connect. `peer_timeout`: the member's option."""
         self._timeout = timeout
         # Seconds for which the machine of another member may be silent.
         self._peer_timeout = peer_timeout * keepalive.BETWEEN_MEMBERS
@@ -165,11 +166,10 @@ class Dialer:
         with self._lock:
             return dict(self._failures)
 
-    def __call__(self, address: str) -> int | None:
-        """Return a connected descriptor, which the caller then owns, or None after any error."""
+    def __call__(self, address: str, member_id: int) -> int | None:
+        """Return a descriptor, which the caller owns, of a connection to this member; else None."""
         try:
-            self._check(address)
-            descriptor = self._connect(address)
+            descriptor = self._connect(address, member_id)
         except BaseException as error:
             self._note_failure(address, error)
             return None
@@ -180,11 +180,12 @@ class Dialer:
             _log.info("peer %s is reachable again", address)
         return descriptor
 
-    def _connect(self, address: str) -> int:
-        return self._open(address).detach()
+    def _connect(self, address: str, member_id: int) -> int:
+        return self._open(address, member_id).detach()
 
-    def _open(self, address: str) -> socket.socket:
-        connection = dialing.connect(address, self._timeout)
+    def _open(self, address: str, member_id: int) -> socket.socket:
+        # A second look-up of the name could reach a name server with another answer.
+        connection = dialing.connect(self._check(address, member_id), self._timeout)
         try:
             keepalive.tune(connection, self._peer_timeout)
         except BaseException:
@@ -194,8 +195,10 @@ class Dialer:
 
     def _note_failure(self, address: str, error: BaseException) -> None:
         with self._lock:
-            first = address not in self._failures
+            earlier = self._failures.get(address)
             self._failures[address] = error
-        if first:
+        # A member is usually logged as down before a wrong peer gets its IP address.
+        is_newly_refused = isinstance(error, ClusterError) and not isinstance(earlier, ClusterError)
+        if earlier is None or is_newly_refused:
             reason = error.message if isinstance(error, Error) else error
             _log.warning("peer %s cannot be reached, trying again: %s", address, reason)

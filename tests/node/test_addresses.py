@@ -14,8 +14,9 @@ from dqlite_node import NodeError
 from dqlite_node.addresses import Dialer, check_address, check_advertised, numeric_address
 
 
-def allow(_address):
+def allow(address, _member_id):
     """Let the dialler connect to any peer."""
+    return address
 
 
 @pytest.fixture(params=["127.0.0.1", "::1"])
@@ -88,7 +89,7 @@ def test_addresses_are_converted_to_numeric_form(address, numeric):
 
 
 def test_dialled_socket_is_blocking_with_nodelay_and_cloexec(listener):
-    descriptor = Dialer(2.0, allow)(address_of(listener))
+    descriptor = Dialer(2.0, allow)(address_of(listener), 2)
     with socket.socket(fileno=descriptor) as ours, listener.accept()[0]:
         assert ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert os.get_blocking(descriptor)
@@ -97,7 +98,7 @@ def test_dialled_socket_is_blocking_with_nodelay_and_cloexec(listener):
 
 def test_dialer_resolves_host_names():
     with socket.create_server(("127.0.0.1", 0)) as server:
-        descriptor = Dialer(2.0, allow)(f"localhost:{server.getsockname()[1]}")
+        descriptor = Dialer(2.0, allow)(f"localhost:{server.getsockname()[1]}", 2)
         assert descriptor is not None
         os.close(descriptor)
 
@@ -106,26 +107,26 @@ def test_dial_failure_is_recorded_and_logged_once(port, own_log):
     own_log.set_level(logging.INFO, "dqlite_node")
     dial = Dialer(2.0, allow)
     address = f"127.0.0.1:{port}"
-    assert [dial(address), dial(address)] == [None, None]
+    assert [dial(address, 2), dial(address, 2)] == [None, None]
     assert "Connection refused" in str(dial.failures[address])
     assert len(own_log.records) == 1
     with socket.create_server(("127.0.0.1", port)):
-        os.close(dial(address))
+        os.close(dial(address, 2))
     assert not dial.failures
-    assert dial(address) is None
+    assert dial(address, 2) is None
     assert [record.levelno for record in own_log.records] == [30, 20, 30]
 
 
 @pytest.mark.parametrize("address", ["nonsense", "no-such-host.invalid:1", "\0:1"])
 def test_dialer_returns_none_instead_of_raising(address):
     dial = Dialer(2.0, allow)
-    assert dial(address) is None
+    assert dial(address, 2) is None
     assert address in dial.failures
 
 
 def test_dialer_times_out_on_an_unresponsive_peer(deaf):
     dial = Dialer(0.2, allow)
     started = time.monotonic()
-    assert dial(deaf) is None
+    assert dial(deaf, 2) is None
     assert time.monotonic() - started < 10
     assert isinstance(dial.failures[deaf], Timeout)

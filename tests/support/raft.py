@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 from typing import BinaryIO, NamedTuple
 
 from dqlite_dbapi.options import split_address
+from dqlite_dbapi.protocol.membership import UNKNOWN_REQUEST
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import HANDSHAKE, HEADER
 
@@ -18,10 +19,11 @@ REQUEST_VOTE = 3
 REQUEST_VOTE_RESULT = 4
 APPEND_DELTA = 0x4003
 LEAST_PROBE = 2**62  #: an AppendEntries with a previous index from here on is a probe
-#: Of a member that knows neither a leader nor other members.
+#: Of a plain libdqlite member that knows neither a leader nor other members.
 _EMPTY_ANSWERS = {
     Request.LEADER: HEADER.pack(2, Response.SERVER, 0, 0) + bytes(16),
     Request.CLUSTER: HEADER.pack(1, Response.SERVERS, 0, 0) + bytes(8),
+    Request.READ: HEADER.pack(2, Response.FAILURE, 0, 0) + struct.pack("<2Q", UNKNOWN_REQUEST, 0),
 }
 
 

@@ -31,10 +31,10 @@ def test_peer_with_an_outdated_member_list_is_recognised_by_its_own_id(make_node
     node.start()
     known = MemberList(Settings("127.0.0.1:2", "127.0.0.1:2", str(tmp_path), None, 1))
     known.store([NodeInfo(MEMBER, node.address, Role.VOTER, False)])
-    known.check(node.address)
+    known.check(node.address, MEMBER)
     known.store([NodeInfo(STRANGER, node.address, Role.VOTER, False)])
     with pytest.raises(ClusterError):
-        known.check(node.address)
+        known.check(node.address, MEMBER)
 
 
 def test_standalone_members_given_one_list_report_separate_clusters(hosts, eventually, caplog):

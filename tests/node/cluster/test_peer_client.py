@@ -14,6 +14,7 @@ from dqlite_dbapi.network import dialing, dns_cache
 from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, JoinState
 from dqlite_node.cluster import member_list
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.peer_client import PeerClient, PeerIdentity
 from dqlite_node.process import stub_server
 from dqlite_node.process.stub_file_server import StubFiles
 from dqlite_node.process.stub_server import StubServer
@@ -147,7 +148,7 @@ def test_identity_check_uses_a_new_connection(peer, listing, opened, monkeypatch
     known = listing()
     known.store([NodeInfo(peer.id, peer.address, Role.VOTER, False)])
     known.client(60).inspect(peer.address)
-    known.check(peer.address)
+    known.check(peer.address, peer.id)
     assert [each.fileno() >= 0 for each in opened] == [True, False]
 
 
@@ -156,8 +157,9 @@ def test_identity_check_does_not_overwrite_a_newer_member_list(peer, listing, mo
     known.store([NodeInfo(peer.id, "127.0.0.1:2", Role.VOTER, False)])
     listed = [*known.members, NodeInfo(7, peer.address, Role.VOTER, False)]
     monkeypatch.setattr(member_list, "PEER_TIMEOUT", 60)
-    monkeypatch.setattr(known, "_id", lambda *_: known.store(listed) or 7)
-    known.check(peer.address)
+    found = PeerIdentity(7, (), peer.address)
+    monkeypatch.setattr(PeerClient, "identify", lambda *_: known.store(listed) or found)
+    known.check(peer.address, 7)
     assert known.members == listed
 
 

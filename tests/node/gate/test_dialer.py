@@ -39,19 +39,19 @@ class Dialer(dialer.TLSDialer):
     def __init__(self):
         self.accounts, self.handed = SimpleNamespace(secrets=("old",)), []
         self.logins = threading.Semaphore(2)
-        super().__init__(self.accounts, 60, lambda _address: None, self._take, (1, "own:9001"), 60)
+        super().__init__(self.accounts, 60, None, self._take, (1, "own:9001"), 60)
 
     def _take(self, connection, *_others):
         self.handed.append(connection)
         return True
 
-    def _greet(self, _address):
+    def _greet(self, _address, _member_id):
         assert self.logins.acquire(timeout=30)
         secret = self.accounts.secrets[0]
         return dialer._Connection(socket.socket(), secret, lambda: "", secret)
 
     def dial(self):
-        os.close(self(PEER))
+        os.close(self(PEER, 2))
         return self.handed[-1]
 
     def redial(self, connection):

@@ -143,12 +143,11 @@ class CatchUp:
     def check(self, address: str) -> None:
         """Raise ClusterError if this member must not connect to the peer at `address` now.
 
-        That may be a member of another cluster. Or this member's directory is an older copy, and
-        there was no leader to ask at the start: its vote could elect a member that lacks
-        acknowledged rows, too, while one that has them is down. So it only answers a leader until
-        it has caught up. If all voters are there, it may vote for the one with the newest copy.
+        This member's directory may be an older copy, with no leader to ask at the start: its vote
+        could elect a member that lacks acknowledged rows, too, while one that has them is down. So
+        it only answers a leader until it has caught up. If all voters are there, it may vote for
+        the one with the newest copy.
         """
-        self._members.check(address)
         if self._has_caught_up or self.leader or not self._is_older_than(address):
             return
 
