@@ -14,7 +14,16 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
+from dqlite_dbapi import (
+    Change,
+    Client,
+    DatabaseLoad,
+    Health,
+    Load,
+    MemberHealth,
+    Options,
+    PageCache,
+)
 from dqlite_dbapi.cli.formats import WRITERS, width
 from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, url_argument
@@ -32,6 +41,8 @@ _COLOURS = ("green", "yellow", "red", "magenta")
 _MAX_EVENTS = 8  # changes that --watch shows below the table
 _STARTUP_PAUSE = 0.05  # seconds
 _MIB = 2**20
+_MAX_LOCKS = 5  # the busiest ones are shown
+_BUSY_LOCK = 0.01  # of the time
 _HEADER_LINES = 3  # lines of a table above its first row
 
 
@@ -66,6 +77,8 @@ def as_json(health: Health) -> dict[str, Any]:
         "usage": health.usage and health.usage._asdict(),
         "commits": [commit._asdict() for commit in health.commits],
         "concurrency": health.concurrency and health.concurrency._asdict(),
+        "load": health.load and _load_as_json(health.load),
+        "advice": list(health.advice),
         "members": [
             {
                 "id": member.id,
@@ -90,6 +103,22 @@ def as_json(health: Health) -> dict[str, Any]:
             for member in health.members
         ],
     }
+
+
+def _load_as_json(load: Load | DatabaseLoad) -> dict[str, Any]:
+    found = load._asdict() | {"counters": load.counters._asdict(), "rates": load.rates._asdict()}
+    if isinstance(load, Load):
+        found["databases"] = [_load_as_json(each) for each in load.databases]
+    return found
+
+
+def busiest_locks(load: Load) -> list[DatabaseLoad]:
+    """Return the few databases whose write locks are worth showing."""
+    return [
+        each
+        for each in load.databases[:_MAX_LOCKS]
+        if each.rates.lock_held + each.rates.lock_wait >= _BUSY_LOCK
+    ]
 
 
 def describe_member(member: MemberHealth) -> str:
@@ -152,7 +181,7 @@ def table_lines(health: Health) -> list[str]:
             colour = "yellow"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
 
-    lines += _cache_lines(health)
+    lines += _cache_lines(health) + _load_lines(health.load)
     if health.concurrency is not None and health.concurrency.is_used:
         lines.append(f"concurrent transactions: {health.concurrency.describe()}")
 
@@ -165,6 +194,7 @@ def table_lines(health: Health) -> list[str]:
     lines.append(click.style(summary, fg=_COLOURS[state]))
 
     lines += [f"- {printable(warning)}" for warning in health.warnings]
+    lines += [f"advice: {printable(advice)}" for advice in health.advice]
     lines += [
         f"COMMIT of {printable(each.database)}, session {each.session}: {each.describe()}"
         for each in health.commits
@@ -179,6 +209,15 @@ def _cache_lines(health: Health) -> list[str]:
         for member in health.members
         if member.cache is not None
     ]
+
+
+def _load_lines(load: Load | None) -> list[str]:
+    if load is None:
+        return []
+    locks = [
+        f"lock of {printable(each.name)}: {each.describe_lock()}" for each in busiest_locks(load)
+    ]
+    return [f"load: {load.describe()}", *locks]
 
 
 def _lock_lines(health: Health) -> list[str]:
@@ -301,7 +340,7 @@ def status(
     timeout: float,
     read: bool,
 ) -> int:
-    """Show each member's role, state and release.
+    """Show each member's role, state and release, and the recent load.
 
     The exit status is 0 if the cluster is healthy, 1 if it works with problems, 2 if it has no
     quorum or no leader, and 3 if too few members can be reached to tell. With --watch it is the

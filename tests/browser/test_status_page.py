@@ -42,6 +42,7 @@ def test_status_page_renders_at_each_width_in_light_and_dark_mode(
     assert (brightness > 384) is (scheme == "light")
     assert tab.value("document.querySelectorAll('.latency .line').length") == 3
     assert tab.value("document.querySelector('.latency').getBoundingClientRect().height") > 100
+    assert tab.value("document.querySelectorAll('.rates .line').length") == 6
     tab.screenshot(tmp_path / "page.png")
     assert tab.problems == []
 

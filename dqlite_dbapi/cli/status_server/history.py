@@ -9,27 +9,31 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from dqlite_dbapi import Change, Client, Error, Health, Inspection
+from dqlite_dbapi import Change, Client, Error, Health, Inspection, Load, LoadFigures
 from dqlite_dbapi.cli.status import describe_change, state_of
 from dqlite_dbapi.protocol.health import changes
 
 _LOG_ENTRIES = 50
-_RATE_SECONDS = 10.0
-_MIN_SAMPLES = 2
+LOAD_SECONDS = 600.0  #: for which the load is kept
+_LOAD_STEP = 2.0  # seconds between its samples, at least
 _FAST_INTERVAL = 0.2  # seconds between checks while there is no leader
 
 
 class Sample(NamedTuple):
-    """One check: `at` in seconds since the epoch; round trips in ms, of members that responded.
-
-    `entries`: how long the log is; 0 if no member reported it.
-    """
+    """One check: `at` in seconds since the epoch; round trips in ms, of members that responded."""
 
     at: float
     state: int
     leader: str | None
     round_trips: dict[str, float]
-    entries: int = 0
+
+
+class LoadSample(NamedTuple):
+    """The leader's rates in all databases, and in the one with the busiest lock; or None."""
+
+    at: float
+    total: LoadFigures | None
+    busiest: LoadFigures | None
 
 
 class LogEntry(NamedTuple):
@@ -43,6 +47,7 @@ class HistoryView(NamedTuple):
     """A copy of the history; `health` is None before the first check.
 
     `inspections`: the members' reports in the last check, by address. `databases`: their sizes.
+    `loads`: those of the last ten minutes.
     """
 
     health: Health | None
@@ -51,18 +56,7 @@ class HistoryView(NamedTuple):
     leader_changes: int
     inspections: dict[str, Inspection]
     databases: dict[str, int]
-
-    @property
-    def transactions_per_second(self) -> float | None:
-        """The rate over the checks of the last ten seconds, or None if it is not known."""
-        known = [
-            each
-            for each in self.samples
-            if each.entries and each.at > self.samples[-1].at - _RATE_SECONDS
-        ]
-        if len(known) < _MIN_SAMPLES:
-            return None
-        return max(known[-1].entries - known[0].entries, 0) / (known[-1].at - known[0].at)
+    loads: tuple[LoadSample, ...] = ()
 
 
 class CheckResult(NamedTuple):
@@ -81,6 +75,7 @@ class History:
         self._lock = threading.Lock()
         self._clock = clock
         self._samples: deque[Sample] = deque(maxlen=size)
+        self._loads: deque[LoadSample] = deque()
         self._log: deque[LogEntry] = deque(maxlen=_LOG_ENTRIES)
         self._health: Health | None = None
         self._inspections: dict[str, Inspection] = {}
@@ -93,7 +88,6 @@ class History:
         self, health: Health, inspections: dict[str, Inspection], databases: dict[str, int]
     ) -> CheckResult:
         """Add a check."""
-        entries = max((each.entries for each in inspections.values()), default=0)
         now = self._clock()
         trips = {each.address: each.round_trip for each in health.members}
         known = {address: trip for address, trip in trips.items() if trip is not None}
@@ -101,12 +95,23 @@ class History:
         with self._lock:
             events = [] if self._health is None else changes(self._health, health)
             self._log += [LogEntry(now, describe_change(change)) for change in events]
-            self._samples.append(Sample(now, state_of(health), health.leader, known, entries))
+            self._samples.append(Sample(now, state_of(health), health.leader, known))
+            self._add_load(health.load, now)
             result = self._result(health, events, now)
             self._health = health
             self._inspections = inspections
             self._databases = databases
         return result
+
+    def _add_load(self, load: Load | None, now: float) -> None:
+        # Only the newest sample may be closer than a step to the one before it.
+        if len(self._loads) > 1 and self._loads[-1].at - self._loads[-2].at < _LOAD_STEP:
+            self._loads.pop()
+        total = load.rates if load else None
+        busiest = load.databases[0].rates if load and load.databases else total
+        self._loads.append(LoadSample(now, total, busiest))
+        while self._loads[0].at < now - LOAD_SECONDS:
+            self._loads.popleft()
 
     def _result(self, health: Health, events: Sequence[Change], now: float) -> CheckResult:
         if health.leader is None:
@@ -134,6 +139,7 @@ class History:
                 self._leader_changes,
                 self._inspections,
                 self._databases,
+                tuple(self._loads),
             )
 
     @property
@@ -177,7 +183,10 @@ class HealthPoller(threading.Thread):
             pause = self._interval if health.leader else min(self._interval, _FAST_INTERVAL)
 
     def _inspect(self, health: Health) -> tuple[dict[str, Inspection], dict[str, int]]:
-        """Ask each member about itself, and the one with the longest log for its databases."""
+        """Ask each member about itself, and take the databases from the leader's load.
+
+        Without that, the member with the longest log lists them all.
+        """
         inspections = {}
         databases: dict[str, int] = {}
         for member in health.members:
@@ -185,7 +194,9 @@ class HealthPoller(threading.Thread):
                 with suppress(Error):  # another program hosts it, or it was lost just now
                     inspections[member.address] = self._client.inspect(member.address)
 
-        if inspections:
+        if health.load is not None:
+            databases = dict(sorted((each.name, each.size) for each in health.load.databases))
+        elif inspections:
             newest = max(inspections, key=lambda address: inspections[address].entries)
             with suppress(Error):
                 databases = self._client.databases(newest)

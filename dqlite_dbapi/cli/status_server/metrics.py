@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from dqlite_dbapi import Health, Role
+from dqlite_dbapi import Health, Load, Role
 from dqlite_dbapi.cli.status_server.history import CheckResult
 from dqlite_dbapi.util.data_directory import member_folder
 
@@ -36,6 +36,16 @@ _REPLICATION_COUNTS = {
     "sent_deltas": "Entries of which a follower was sent only the changed blocks.",
     "rebuilds": "Entries rebuilt from a leader's deltas.",
     "failed_rebuilds": "Deltas that the leader had to send again as whole entries.",
+}
+#: For each field of `LoadFigures`: its counter, and what that counts.
+_LOAD_COUNTS = {
+    "commits": ("commits", "Transactions that have changed something"),
+    "reads": ("read_statements", "Statements that have read"),
+    "writes": ("write_statements", "Statements that have written"),
+    "busy_errors": ("busy_errors", "Requests that have failed with Busy"),
+    "lock_held": ("write_lock_held_seconds", "Time for which the write lock was held"),
+    "lock_idle": ("write_lock_idle_seconds", "Time for which its holder ran no statement"),
+    "lock_wait": ("write_lock_wait_seconds", "Time that writers have waited, added up"),
 }
 
 
@@ -68,6 +78,8 @@ class HealthGauges(Collector):
             yield from _replication(self.health)
             yield from _commits(self.health)
             yield from _concurrency(self.health)
+            yield from _load(self.health)
+            yield from _sizes(self.health.load)
             quorum = "1 when the cluster has a leader and a quorum."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
@@ -211,6 +223,33 @@ def _concurrency(health: Health) -> Iterator[Metric]:
         metric = family(f"dqlite_concurrent_{name}", text, labels=["node"])
         metric.add_metric([health.leader], getattr(health.concurrency, name))
         yield metric
+
+
+def _load(health: Health) -> Iterator[Metric]:
+    """Followers report too, so a series neither ends nor begins at a change of leader."""
+    loads = {each.address: each.load for each in health.members if each.load is not None}
+    for field, (name, text) in _LOAD_COUNTS.items():
+        total = CounterMetricFamily(f"dqlite_{name}", f"{text}, in all databases.", labels=["node"])
+        named = CounterMetricFamily(
+            f"dqlite_database_{name}", f"{text}, by database.", labels=["node", "database"]
+        )
+        for address, load in loads.items():
+            total.add_metric([address], getattr(load.counters, field))
+            for database in load.databases:
+                named.add_metric([address, database.name], getattr(database.counters, field))
+        yield total
+        yield named
+
+
+def _sizes(load: Load | None) -> Iterator[Metric]:
+    if load is None:
+        return
+    yield GaugeMetricFamily("dqlite_size_bytes", "Size of all databases.", value=load.size)
+    text = "Size of a database."
+    sizes = GaugeMetricFamily("dqlite_database_size_bytes", text, labels=["database"])
+    for database in load.databases:
+        sizes.add_metric([database.name], database.size)
+    yield sizes
 
 
 def _directory(path: Path) -> Iterator[Metric]:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 
 from rich import filesize
 
-from dqlite_dbapi import Health, Inspection, MemberHealth
-from dqlite_dbapi.cli.status import STATES, describe_member, describe_reach, state_of
-from dqlite_dbapi.cli.status_server.history import HistoryView, LogEntry, Sample
+from dqlite_dbapi import DatabaseLoad, Health, Inspection, LoadFigures, MemberHealth
+from dqlite_dbapi.cli.status import STATES, busiest_locks, describe_member, describe_reach, state_of
+from dqlite_dbapi.cli.status_server.history import LOAD_SECONDS, HistoryView, LogEntry, Sample
+from dqlite_dbapi.protocol.load import format_rate
 from dqlite_dbapi.sql import without_values
 
 _ICONS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")
@@ -23,6 +24,8 @@ _TITLES = {
 }
 _DASH = "\N{EN DASH}"
 _WIDTH, _HEIGHT = 1000, 200  # of the plots, in units of their own
+_GRID = "".join(f'<path class="grid" d="M0 {y}H{_WIDTH}"/>' for y in (0, _HEIGHT // 2, _HEIGHT))
+_KILO = 1000
 _COLOURS = 8  # classes m0 to m7 in page.css
 _FRAME = """<!doctype html>
 <html lang="en">
@@ -58,7 +61,9 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
     parts = [
         _header(view.health, view.samples[-1].at, name),
         _warnings(view.health),
+        _advice(view.health),
         _members(view),
+        _load(view),
         _commits(view.health),
         _concurrency(view.health),
         _write_locks(view.health, token),
@@ -108,6 +113,11 @@ def _warnings(health: Health) -> str:
         return ""
     items = "".join(f"<li>{escape(warning)}</li>" for warning in health.warnings)
     return f'<section class="warnings"><h2>Warnings</h2><ul>{items}</ul></section>'
+
+
+def _advice(health: Health) -> str:
+    items = "".join(f"<li>{escape(advice)}.</li>" for advice in health.advice)
+    return f'<section class="advice"><h2>Advice</h2><ul>{items}</ul></section>' if items else ""
 
 
 def _members(view: HistoryView) -> str:
@@ -243,28 +253,61 @@ def _databases(view: HistoryView) -> str:
         f'<tr><th scope="row">{escape(name)}</th>{_number(filesize.decimal(size))}</tr>'
         for name, size in view.databases.items()
     )
-    rate = view.transactions_per_second
-    note = "" if rate is None else f' <span class="quiet">{rate:.0f} transactions a second</span>'
+    note = ""
+    if load := view.health and view.health.load:
+        some = "; the busiest are listed" if load.size > sum(view.databases.values()) else ""
+        note = f' <span class="quiet">{filesize.decimal(load.size)} in all{some}</span>'
     return (
         f'<section class="databases"><h2>Databases{note}</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
 
 
-def _times(samples: Sequence[Sample]) -> str:
-    first = samples[0].at
-    last = samples[-1].at
+def _load(view: HistoryView) -> str:
+    """Plot the last ten minutes, and list the busiest write locks."""
+    if all(sample.total is None for sample in view.loads):
+        return ""
+    totals = [(sample.at, sample.total) for sample in view.loads]
+    busiest = [(sample.at, sample.busiest) for sample in view.loads]
+    shares = {"lock_held": "held", "lock_idle": "idle"}
+    plots = (
+        _load_plot("Commits a second", totals, {"commits": "commits", "busy_errors": "Busy"}),
+        _load_plot("Statements a second", totals, {"reads": "reads", "writes": "writes"}),
+        _load_plot("Busiest write lock, % of the time", busiest, shares, in_percent=True),
+    )
+    load = view.health and view.health.load
+    rows = "".join(map(_lock_row, busiest_locks(load))) if load else ""
+    table = f"<table><tbody>{rows}</tbody></table>" if rows else ""
+    return (
+        '<section class="load"><h2>Load <span class="quiet">in the last ten minutes</span></h2>'
+        f'<div class="plots">{"".join(plots)}</div>{table}</section>'
+    )
+
+
+def _lock_row(database: DatabaseLoad) -> str:
+    bar = "".join(
+        f'<rect class="{name}" width="{getattr(database.rates, name) * _WIDTH:.0f}"'
+        f' height="{_HEIGHT}"/>'
+        for name in ("lock_held", "lock_idle")
+    )
+    text = database.describe_lock()
+    return (
+        f'<tr><th scope="row">{escape(database.name)}</th>'
+        f'<td class="extra">{_svg("bar", text, bar)}</td><td>{text}</td></tr>'
+    )
+
+
+def _times(first: float, last: float) -> str:
     ticks = (first, (first + last) / 2, last)
     return f'<p class="times">{"".join(f"<span>{_time(at)}</span>" for at in ticks)}</p>'
 
 
 def _latency(samples: Sequence[Sample]) -> str:
-    top = _scale_top(samples)
-    scale = "".join(f"<span>{value:g}</span>" for value in (top, top / 2, 0))
+    top = _scale_top(trip for each in samples for trip in each.round_trips.values())
     return (
-        '<section class="wide"><h2>Round trip, ms</h2><div class="plot">'
-        f'<p class="scale" aria-hidden="true">{scale}</p>{_latency_plot(samples, top)}</div>'
-        f"{_times(samples)}{_legend(samples)}</section>"
+        '<section class="wide"><h2>Round trip, ms</h2>'
+        f"{_with_scale(_latency_plot(samples, top), top)}"
+        f"{_times(samples[0].at, samples[-1].at)}{_legend(samples)}</section>"
     )
 
 
@@ -273,7 +316,8 @@ def _leaders(view: HistoryView) -> str:
     text = f"{count} change{'' if count == 1 else 's'} since the start"
     return (
         f'<section class="wide"><h2>Leader <span class="quiet">{text}</span></h2>'
-        f'<div class="strip">{_leader_plot(view.samples)}</div>{_times(view.samples)}</section>'
+        f'<div class="strip">{_leader_plot(view.samples)}</div>'
+        f"{_times(view.samples[0].at, view.samples[-1].at)}</section>"
     )
 
 
@@ -303,27 +347,32 @@ def _colours(samples: Sequence[Sample]) -> dict[str, str]:
     return {address: f"m{number % _COLOURS}" for number, address in enumerate(sorted(seen))}
 
 
-def _scale_top(samples: Sequence[Sample]) -> float:
-    """Return the upper end of the scale in ms: 1, 2 or 5 times a power of ten."""
-    highest = max((trip for each in samples for trip in each.round_trips.values()), default=0.0)
-    highest = max(highest, 1.0)
+def _with_scale(plot: str, top: float) -> str:
+    ticks = (f"{at / _KILO:g}k" if at >= _KILO else f"{at:g}" for at in (top, top / 2, 0))
+    scale = "".join(f"<span>{tick}</span>" for tick in ticks)
+    return f'<div class="plot"><p class="scale" aria-hidden="true">{scale}</p>{plot}</div>'
+
+
+def _scale_top(values: Iterable[float]) -> float:
+    """Return the upper end of a scale: 1, 2 or 5 times a power of ten."""
+    highest = max([1.0, *values])
     power = 10.0 ** math.floor(math.log10(highest))
     return next(step * power for step in (1, 2, 5, 10) if step * power >= highest)
 
 
 class _Scale:
-    """Converts times and round trips to coordinates of a plot."""
+    """Converts times and values to coordinates of a plot."""
 
-    def __init__(self, samples: Sequence[Sample], top: float) -> None:
-        self._first = samples[0].at
-        self._span = max(samples[-1].at - self._first, 1e-9)
+    def __init__(self, first: float, last: float, top: float) -> None:
+        self._first = first
+        self._span = max(last - first, 1e-9)
         self._top = top
 
     def x(self, at: float) -> float:
         return (at - self._first) / self._span * _WIDTH
 
-    def y(self, trip: float) -> float:
-        return _HEIGHT - trip / self._top * _HEIGHT
+    def y(self, value: float) -> float:
+        return _HEIGHT - value / self._top * _HEIGHT
 
 
 def _leaderships(samples: Sequence[Sample]) -> Iterator[tuple[str | None, float, float]]:
@@ -338,20 +387,19 @@ def _leaderships(samples: Sequence[Sample]) -> Iterator[tuple[str | None, float,
     yield leader, start, samples[-1].at
 
 
-def _path(samples: Sequence[Sample], address: str, scale: _Scale) -> str:
-    """Return an SVG path of a member's round trips, with gaps where it did not respond."""
+def _line(points: Iterable[tuple[float, float | None]], colour: str, scale: _Scale) -> str:
+    """Return an SVG line through times and values, with gaps where a value is None."""
     parts = []
     is_drawing = False
-    for sample in samples:
-        trip = sample.round_trips.get(address)
-        if trip is not None:
+    for at, value in points:
+        if value is not None:
             verb = "L" if is_drawing else "M"
-            parts.append(f"{verb}{scale.x(sample.at):.1f} {scale.y(trip):.1f}")
+            parts.append(f"{verb}{scale.x(at):.1f} {scale.y(value):.1f}")
             # A tiny line makes a single response between two gaps visible.
             if not is_drawing:
                 parts.append("h.1")
-        is_drawing = trip is not None
-    return "".join(parts)
+        is_drawing = value is not None
+    return f'<path class="line {colour}" d="{"".join(parts)}"/>'
 
 
 def _svg(kind: str, text: str, shapes: str) -> str:
@@ -363,11 +411,7 @@ def _svg(kind: str, text: str, shapes: str) -> str:
 
 def _latency_plot(samples: Sequence[Sample], top: float) -> str:
     """Plot the round trips of all members; times without a leader are shaded."""
-    scale = _Scale(samples, top)
-    grid = "".join(
-        f'<path class="grid" d="M0 {height}H{_WIDTH}"/>'
-        for height in (0, _HEIGHT // 2, _HEIGHT)
-    )  # fmt: skip
+    scale = _Scale(samples[0].at, samples[-1].at, top)
     shades = "".join(
         f'<rect class="gap" x="{scale.x(start):.1f}" y="0"'
         f' width="{scale.x(end) - scale.x(start):.1f}" height="{_HEIGHT}"/>'
@@ -375,18 +419,48 @@ def _latency_plot(samples: Sequence[Sample], top: float) -> str:
         if leader is None
     )
     lines = "".join(
-        f'<path class="line {colour}" d="{_path(samples, address, scale)}"/>'
+        _line(((each.at, each.round_trips.get(address)) for each in samples), colour, scale)
         for address, colour in _colours(samples).items()
     )
 
     newest = samples[-1].round_trips
     text = ", ".join(f"{address} {trip:.1f} ms" for address, trip in sorted(newest.items()))
-    return _svg("latency", f"Round trips, now: {text or 'none'}", shades + grid + lines)
+    return _svg("latency", f"Round trips, now: {text or 'none'}", shades + _GRID + lines)
+
+
+def _load_plot(
+    title: str,
+    samples: Sequence[tuple[float, LoadFigures | None]],
+    labels: dict[str, str],
+    *,
+    in_percent: bool = False,
+) -> str:
+    """Plot the fields that `labels` names, with their newest values below."""
+    factor = 100 if in_percent else 1
+    series = {
+        name: [(at, getattr(rates, name) * factor if rates else None) for at, rates in samples]
+        for name in labels
+    }
+    values = (value or 0 for points in series.values() for _, value in points)
+    top = factor if in_percent else _scale_top(values)
+    last = samples[-1][0]
+    scale = _Scale(last - LOAD_SECONDS, last, top)
+    lines = "".join(_line(series[name], name, scale) for name in labels)
+    legend = "".join(
+        f'<li><span class="key {name}"></span>{labels[name]}'
+        f" <b>{_DASH if points[-1][1] is None else format_rate(points[-1][1])}</b></li>"
+        for name, points in series.items()
+    )
+    return (
+        f"<figure><figcaption>{title}</figcaption>"
+        f"{_with_scale(_svg('rates', title, _GRID + lines), top)}"
+        f'{_times(last - LOAD_SECONDS, last)}<ul class="legend">{legend}</ul></figure>'
+    )
 
 
 def _leader_plot(samples: Sequence[Sample]) -> str:
     """Return a strip that shows, by colour, which member was the leader."""
-    scale = _Scale(samples, 1.0)
+    scale = _Scale(samples[0].at, samples[-1].at, 1.0)
     classes = _colours(samples)
     leaderships = list(_leaderships(samples))
     shapes = "".join(

@@ -173,6 +173,7 @@ static const struct {
 	{ "dqlite_turns", 1, turns },
 	{ "dqlite_usage", 0, tell_usage },
 	{ "dqlite_verify", 3, request_checksum },
+	{ "dqlite_workload", 0, describe_load },
 	{ "dqlite_writers", 0, list_writers },
 	{ "dqlite_writers", 1, list_writers },
 };

@@ -223,6 +223,16 @@ def test_listings_hide_forbidden_databases(secured, connect):
         assert OTHER not in repr(client.health(30))
 
 
+def test_the_load_has_nothing_of_forbidden_databases(secured, connect):
+    connect("writer", OTHER).execute("UPDATE kept SET x = 8")
+    with secured.client("shop-writer") as narrow, secured.client("reader") as wide:
+        own, whole = narrow.health(30).load, wide.health(30).load
+    (database,) = own.databases
+    assert (database.name, database.size, database.counters) == (OWN, own.size, own.counters)
+    assert OTHER in {each.name for each in whole.databases}
+    assert whole.counters.writes > own.counters.writes
+
+
 @pytest.mark.parametrize(("who", "error"), [("writer", PermissionDenied), ("client.pem", None)])
 def test_only_operators_write_to_the_members_database(connect, who, error):
     connection = connect(who, "dqlite-members", autocommit=True)
