@@ -1,10 +1,10 @@
 #!/bin/sh
 # Usage: sh .ci/wheel.sh [all]
 # Makes two wheels with libdqlite linked in, for x86-64 and arm64. Every Python from 3.14 on that is in
-# PATH tries the one for this machine; with `all`, that of Debian unstable tries both, arm64 in an emulator
-# (.ci/wheel_unstable.sh). If all that works, the wheels go to dist/.
+# PATH tries the one for this machine. That of Debian unstable tries the one for arm64, in an emulator, and
+# with `all` the other too (.ci/wheel_unstable.sh). If all that works, the wheels go to dist/.
 # The compiler is zig's, from PyPI, which builds for both processors, and for glibc 2.28, on any machine.
-# VENV may be set. No root rights are needed.
+# VENV may be set. It needs Debian, but no root rights.
 set -eu
 export DQLITE_PINNED=1 # a release has exactly the sources that were tested
 
@@ -108,10 +108,9 @@ build aarch64
 abi3audit --strict "$ready"/*.whl
 say 'three members on each Python'
 try_out_all
-if [ "${1:-}" = all ]; then
-    sh .ci/wheel_unstable.sh x86_64 amd64
-    sh .ci/wheel_unstable.sh aarch64 arm64
-fi
+say 'three members and the demo on arm64'
+sh .ci/wheel_unstable.sh aarch64 arm64
+[ "${1:-}" != all ] || sh .ci/wheel_unstable.sh x86_64 amd64
 rm -f dist/dqlite_python-*.whl
 cp "$ready"/*.whl dist
 ls -s --block-size=kB dist/*.whl

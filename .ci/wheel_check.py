@@ -29,10 +29,10 @@ def check_contents() -> None:
     assert licences == {"LICENSE", *(f"LICENSE.{name}" for name in LINKED | TEXTS)}, licences
 
 
-def check_login() -> None:
+def check_login(launcher: list[str]) -> None:
     """A secret and passwords need no extra."""
     secret = secrets.token_hex(32)
-    with dqlite_node.LocalCluster(1, secret=secret) as cluster:
+    with dqlite_node.LocalCluster(1, secret=secret, launcher=launcher) as cluster:
         with dqlite_dbapi.Client(cluster.addresses, secret=secret) as client:
             password = client.add_user("web")
         with closing(dqlite_dbapi.connect(cluster.addresses, user="web", password=password)) as db:
@@ -46,5 +46,4 @@ if __name__ == "__main__":
         f" {os.confstr('CS_GNU_LIBC_VERSION')}, libdqlite {dqlite_node.engine_version()}"
     )
     members.main(sys.argv[1:])
-    if not sys.argv[1:]:  # wheel_unstable.sh unpacks the wheel without the packages for a login
-        check_login()
+    check_login(sys.argv[1:])
