@@ -3,6 +3,7 @@
 # Runs COMMAND in a copy of this clone, beside a private Docker engine. Needs root on Debian.
 # The engine has its root in FOLDER, its own processes, and a network with no route out. It pulls
 # nothing: Debian with conda-forge's Python stands in for the base image. FOLDER keeps the build cache.
+# COMMAND sees FOLDER/programs as /programs.
 set -euo pipefail
 
 VERSION=3.15
@@ -65,25 +66,89 @@ make_root() {
     sh .ci/bootstrap.sh containers
     rm -rf --one-file-system "$root"
     install_debian "$root" \
-        --include=docker.io,docker-cli,docker-buildx,docker-compose,mount,iproute2,procps,curl,openssl,git
+        --include=docker.io,docker-cli,docker-buildx,docker-compose,mount,iproute2,procps,curl,openssl,git \
+        --include=containernetworking-plugins,etcd-server # for kubernetes.sh
     make_stand_in
     requirements >"$root/requirements.txt"
     chroot "$root" /usr/bin/env -i /bin/sh -ec '/usr/bin/python3 -m venv /venv
         /venv/bin/pip install --quiet --no-compile --no-index --find-links /base/offline/wheels -r /requirements.txt'
 }
 
+# Prints this process's control group in each hierarchy.
+own_groups() {
+    while IFS=: read -r _ controllers path; do
+        if [ -n "$controllers" ]; then
+            echo "/sys/fs/cgroup/${controllers#name=}${path%/}"
+        elif unified=$(findmnt --first-only --noheadings --types cgroup2 --output TARGET); then
+            echo "$unified${path%/}"
+        fi
+    done </proc/self/cgroup
+}
+
 # The containers' control groups lie below the caller's, whose limits therefore hold.
+make_groups() {
+    mapfile -t groups < <(own_groups | sed "s|\$|/dqlite-docker-$$|")
+    trap remove_groups EXIT
+    for group in "${groups[@]}"; do
+        mkdir "$group" || fail 'containers need control groups, which this process may not make'
+        for file in cpuset.cpus cpuset.mems; do
+            [ ! -e "$group/$file" ] || cat "$group/../$file" >"$group/$file"
+        done
+    done
+}
+
+# A group stays busy until the kernel has ended the namespace's last process.
+remove_groups() {
+    for _ in {1..300}; do
+        find "${groups[@]}" -depth -type d -delete 2>/dev/null || :
+        [ -n "$(ls -d "${groups[@]}" 2>/dev/null)" ] || return 0
+        sleep 0.2
+    done
+    fail "cannot delete the control groups ${groups[*]}"
+}
+
+mount_devices() {
+    mount -t tmpfs -o mode=755 dev dev
+    for device in null zero full random urandom tty; do
+        touch dev/$device
+        mount --bind /dev/$device dev/$device
+    done
+    mount --mkdir -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
+    mount --mkdir -t tmpfs shm dev/shm
+    ln -s /proc/self/fd pts/ptmx dev
+    ln -s fd/0 dev/stdin
+    ln -s fd/1 dev/stdout
+    ln -s fd/2 dev/stderr
+    ln -s null dev/kmsg # a kubelet would read the machine's kernel log
+}
+
+# Docker and a kubelet set these for the whole machine. Here they find files that have their values
+# already, and can write only the sysctls of their own network.
+protect_sysctls() {
+    mount --bind proc/sys/net proc/sys/net
+    mount --rbind proc/sys proc/sys
+    mount -o remount,bind,ro proc/sys
+    for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+        kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+        file=$(mktemp -p run)
+        echo "${setting#*=}" >"$file"
+        mount --bind "$file" "proc/sys/${setting%=*}"
+    done
+}
+
 enter_root() {
     mount --bind "$root" "$root"
     cd "$root"
-    mount --rbind /dev dev
+    mount --mkdir --bind -o ro "$folder/programs" programs
+    mount_devices
     mount -t proc proc proc
-    mount -t sysfs sys sys
+    mount -t sysfs -o ro sys sys
     mount -t tmpfs run run
     mount -t tmpfs cgroup sys/fs/cgroup
     grep ' /sys/fs/cgroup[^ ]* cgroup' /proc/mounts | while read -r _ path type options _; do
         mount --mkdir -t "$type" -o "$options" cgroup ".$path"
     done
+    protect_sysctls
     pivot_root . mnt
     hash -r
     umount --lazy /mnt
@@ -91,27 +156,13 @@ enter_root() {
 }
 
 start_engine() {
-    group=dqlite-docker-$RANDOM
-    dockerd --cgroup-parent="/$group" --bip=172.17.0.1/16 --dns=172.17.0.1 >/dockerd.log 2>&1 &
+    dockerd --bip=172.17.0.1/16 --dns=172.17.0.1 >/dockerd.log 2>&1 &
     daemon=$!
-    trap stop_engine EXIT
+    trap 'kill $daemon 2>/dev/null || :; wait $daemon || :' EXIT
     timeout 120 sh -c 'until docker info; do sleep 0.3; done' >/dev/null 2>&1 ||
         fail "Docker did not start: see $root/dockerd.log"
     docker image inspect $IMAGE >/dev/null 2>&1 || tar -cC /base . | docker import - $IMAGE \
         --change 'ENV PATH=/usr/sbin:/usr/bin:/opt/python/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/offline/wheels DQLITE_PLACES=apt'
-}
-
-stop_engine() {
-    kill "$daemon" 2>/dev/null || :
-    wait "$daemon" || :
-    # After an interrupt, the steps of a build outlive the engine, and keep their groups busy.
-    for _ in {1..100}; do
-        find /sys/fs/cgroup -depth -type d -path "*/$group*" -delete 2>/dev/null && return 0
-        find /sys/fs/cgroup -path "*/$group/*" -name cgroup.procs -exec grep -hvx 0 {} + |
-            sort -u | xargs -r kill -KILL 2>/dev/null || :
-        sleep 0.1
-    done
-    fail "cannot delete the control group $group"
 }
 
 [ $# -ge 2 ] || fail 'usage: bash .ci/docker.sh FOLDER COMMAND...'
@@ -132,7 +183,7 @@ fi
     fail 'a private Docker engine needs root on Debian; to use your own, run: make containers OWN_DOCKER=1'
 command -v micromamba >/dev/null || fail 'a private Docker engine needs micromamba, to fetch Python from conda-forge'
 python=${VENV:-.venv}/bin/python
-mkdir -p "$folder"
+mkdir -p "$folder/programs"
 exec 9>"$folder/lock"
 flock --nonblock 9 || fail "another Docker engine is running in $folder"
 digest=$({ echo $IMAGE; requirements; cat native/buildlib/pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
@@ -143,6 +194,10 @@ fi
 rm -rf "$root/clone"
 mkdir "$root/clone"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -xC "$root/clone"
-exec env -i HOME=/root PATH=/venv/bin:/usr/sbin:/usr/bin IN_DOCKER_NAMESPACES=1 OWN_DOCKER=1 \
-    PIP_NO_INDEX=1 PIP_FIND_LINKS=/base/offline/wheels \
-    unshare --net --mount --uts --ipc --cgroup --pid --kill-child bash "$0" "$folder" "$@"
+make_groups
+(
+    for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
+    exec env -i HOME=/root PATH=/venv/bin:/usr/sbin:/usr/bin IN_DOCKER_NAMESPACES=1 OWN_DOCKER=1 \
+        PIP_NO_INDEX=1 PIP_FIND_LINKS=/base/offline/wheels \
+        unshare --net --mount --uts --ipc --cgroup --pid --kill-child bash "$0" "$folder" "$@"
+)
