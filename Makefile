@@ -82,7 +82,7 @@ release-check: ready-environment ## run all that a release needs, or what has no
 api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
 	@$(run) -m tests.releases.api $(BASE)
 
-wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
+wheel: ready-environment ## build wheels for x86-64 and arm64 in dist/, and test them, arm64 in an emulator (ARGS=all: more Pythons)
 	@sh .ci/wheel.sh $(ARGS)
 
 installs: ready-environment ## the last commit, installed in each way there is, each time with a demo
@@ -144,6 +144,10 @@ browser: docs ready-browser ## the status page and the documentation in a headle
 containers: ready-test-core ## the manual's Docker commands, and deploys under writers, on a private Docker engine (OWN_DOCKER=1: on yours)
 	@$(if $(filter 1,$(OWN_DOCKER)),$(run),bash .ci/docker.sh build/containers python) -m pytest \
 		--confcutdir tests/containers -o pythonpath='. native' $(if $(named),,tests/containers) $(ARGS)
+
+kubernetes: ready-test-core ## the manual's Kubernetes commands under a writer, on a private cluster of one node (ten minutes)
+	@bash .ci/kubernetes.sh build/containers python -m pytest --exitfirst \
+		--confcutdir tests/kubernetes -o pythonpath='. native' $(if $(named),,tests/kubernetes) $(ARGS)
 
 ##@ Short trials, which CI runs
 

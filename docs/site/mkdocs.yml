@@ -102,6 +102,7 @@ nav:
           - topics/upgrade.md
       - Operate:
           - topics/observe.md
+          - topics/kubernetes.md
           - topics/continuous-backup.md
       - Fix a problem:
           - topics/failures.md

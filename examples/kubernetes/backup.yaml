@@ -1,5 +1,13 @@
-# A backup every night, for Kubernetes: docs/guide/backup.md. It needs a volume `books-backup`, and a Secret
-# `books-backup` with the `password` from `dqlite-py user add URL backup --role reader --database books`.
+# A backup every night: docs/topics/kubernetes.md. It needs a Secret `books-backup` with the `password`
+# of the user `backup`.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: books-backup
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 80Gi}}  # seven dumps, and the one that is being written
+---
 apiVersion: batch/v1
 kind: CronJob
 metadata:

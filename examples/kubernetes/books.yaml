@@ -26,10 +26,7 @@ metadata:
   name: books
 spec:
   serviceName: books
-  # For five members, name five in --cluster, add --voters=5, and set 5 here. To scale down again,
-  # set 3 here while all five are healthy, remove the two stopped members with
-  # `dqlite-py cluster remove`, and only then undo the other two changes.
-  replicas: 3
+  replicas: 3  # to change it, follow docs/topics/kubernetes.md
   podManagementPolicy: Parallel  # the first pod becomes ready only together with the others
   selector:
     matchLabels: {app: books}

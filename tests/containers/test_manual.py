@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import closing
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from dqlite_dbapi import AuthenticationError, connect
 from tests.containers.project import PATIENCE, ROOT
 from tests.support.platforms import APPLICATION_TESTS
-from tests.support.reader import blocks
+from tests.support.reader import blocks, quoted
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1200)  # the first test compiles the image
@@ -22,11 +21,6 @@ SERVICES = INSTALL.with_name("services.md")
 def scripts(page, words="docker "):
     """Return the blocks of a page that have these words."""
     return [block.code for block in blocks(page, "sh") if words in block.code]
-
-
-def quoted(page, beginning):
-    """Return the command or URL in a page's text that begins like this."""
-    return re.search(rf"`({re.escape(beginning)}.*?)`", page.read_text("utf-8"))[1]
 
 
 def test_readme_examples_run_with_only_the_client_and_a_member_in_docker(project):

@@ -74,6 +74,11 @@ def shown(page: str, words: str) -> str:
     return next(block.code for block in found if words in block.code)
 
 
+def quoted(page: Path, beginning: str) -> str:
+    """The command or URL in a page's text that begins like this."""
+    return re.findall(rf"`({re.escape(beginning)}.*?)`", page.read_text("utf-8"))[0]
+
+
 def installed_by(extra: str, *others: str) -> set[str]:
     """The distributions that `pip install .[extra] others` brings."""
     project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]
