@@ -32,7 +32,8 @@ class LoadFigures(NamedTuple):
 
     `commits`: transactions that have changed something, also in autocommit. `reads` and `writes`:
     statements that have succeeded, without BEGIN and COMMIT; each row of `executemany` is one.
-    `busy_errors`: requests that have failed with `Busy`, which includes conflicts.
+    `busy_errors`: requests that have failed with `Busy`, which includes conflicts, and attempts
+    that the driver repeats by itself.
 
     `lock_held`: seconds for which the write lock was held. `lock_idle`: those of them in which no
     statement of its holder ran. `lock_wait`: seconds that writers have waited for the lock or for

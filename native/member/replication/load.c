@@ -10,10 +10,10 @@
 enum { US = 1000000, PERIOD = 5 * US };
 
 struct load {
-	long long counted_at, period_end; /* us */
-	long long running[TIMES];         /* for how many connections each time runs */
-	long long counts[FIGURES];
-	long long at_period[FIGURES], at_last_period[FIGURES]; /* `counts` at their starts */
+	long long period_end;      /* us */
+	long long running[TIMES];  /* for how many connections each time runs */
+	long long counts[FIGURES]; /* of a time: the sum of its ends, less that of its starts */
+	long long at_period[FIGURES], at_last_period[FIGURES]; /* the values at their starts */
 };
 
 static struct load total;
@@ -24,22 +24,19 @@ static long long now_us(void)
 	return boot_ns() / 1000;
 }
 
-static void count_time(struct load *l, long long until)
+/* `time` is not before its last change. */
+static long long value_at(const struct load *l, int figure, long long time)
 {
-	for (int i = 0; i < TIMES; i++) {
-		l->counts[i] += l->running[i] * (until - l->counted_at);
-	}
-	l->counted_at = until;
+	return l->counts[figure] + (figure < TIMES ? l->running[figure] * time : 0);
 }
 
 /* Periods begin at multiples of their length, so all databases have the same ones. Only the last two matter. */
 static void end_periods(struct load *l, long long now)
 {
 	long long start = now - now % PERIOD;
-	for (long long at = l->period_end == start ? start : start - PERIOD; at <= start; at += PERIOD) {
-		count_time(l, at);
-		memcpy(l->at_last_period, l->at_period, sizeof l->counts);
-		memcpy(l->at_period, l->counts, sizeof l->counts);
+	for (int i = 0; i < FIGURES; i++) {
+		l->at_last_period[i] = l->period_end == start ? l->at_period[i] : value_at(l, i, start - PERIOD);
+		l->at_period[i] = value_at(l, i, start);
 	}
 	l->period_end = start + PERIOD;
 }
@@ -56,12 +53,12 @@ struct figures figures_of(const struct store *s)
 	if (now >= copy.period_end) {
 		end_periods(&copy, now);
 	}
-	count_time(&copy, now);
 	double seconds = (double)(PERIOD + now % PERIOD) / US;
 	for (int i = 0; i < FIGURES; i++) {
 		double unit = i < TIMES ? US : 1;
-		f.counters[i] = (double)copy.counts[i] / unit;
-		f.rates[i] = (double)(copy.counts[i] - copy.at_last_period[i]) / unit / seconds;
+		long long value = value_at(&copy, i, now);
+		f.counters[i] = (double)value / unit;
+		f.rates[i] = (double)(value - copy.at_last_period[i]) / unit / seconds;
 	}
 	return f;
 }
@@ -101,8 +98,7 @@ static void offer_as_busiest(const struct store *s)
 	}
 }
 
-/* Bring the periods of a database and of the sum up to `now`; false if the database is not counted. */
-static bool advance(struct store *s, long long now)
+static bool begin_period(struct store *s, long long now)
 {
 	if (s->load == NULL && (is_clusters_own(s->name) || (s->load = calloc(1, sizeof *s->load)) == NULL)) {
 		return false;
@@ -110,11 +106,15 @@ static bool advance(struct store *s, long long now)
 	if (now >= total.period_end) {
 		end_periods(&total, now);
 	}
-	if (now >= s->load->period_end) {
-		end_periods(s->load, now);
-		offer_as_busiest(s);
-	}
+	end_periods(s->load, now);
+	offer_as_busiest(s);
 	return true;
+}
+
+/* Bring the periods of a database and of the sum up to `now`; false if the database is not counted. */
+static inline bool advance(struct store *s, long long now)
+{
+	return (s->load != NULL && now < s->load->period_end) || begin_period(s, now);
 }
 
 void count_events(struct store *s, enum figure figure, long long count)
@@ -132,12 +132,12 @@ static void change_lock_use(struct connection *c, enum lock_use use)
 	if (!advance(s, now)) {
 		return;
 	}
-	count_time(s->load, now);
-	count_time(&total, now);
-	for (int i = 0; i < TIMES; i++) {
-		int change = (int)(use >> i & 1) - (int)(c->commit->lock_use >> i & 1);
-		s->load->running[i] += change;
-		total.running[i] += change;
+	for (unsigned changed = use ^ c->commit->lock_use; changed != 0; changed &= changed - 1) {
+		int i = __builtin_ctz(changed), step = (use >> i & 1) != 0 ? 1 : -1;
+		s->load->running[i] += step;
+		s->load->counts[i] -= step * now;
+		total.running[i] += step;
+		total.counts[i] -= step * now;
 	}
 	c->commit->lock_use = use;
 }
