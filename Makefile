@@ -145,7 +145,7 @@ containers: ready-test-core ## the manual's Docker commands, and deploys under w
 	@$(if $(filter 1,$(OWN_DOCKER)),$(run),bash .ci/docker.sh build/containers python) -m pytest \
 		--confcutdir tests/containers -o pythonpath='. native' $(if $(named),,tests/containers) $(ARGS)
 
-kubernetes: ready-test-core ## the manual's Kubernetes commands under a writer, on a private cluster of one node (ten minutes)
+kubernetes: ready-test-core ## the manual's Kubernetes commands under a writer, on a private cluster of one node (12 minutes)
 	@bash .ci/kubernetes.sh build/containers python -m pytest --exitfirst \
 		--confcutdir tests/kubernetes -o pythonpath='. native' $(if $(named),,tests/kubernetes) $(ARGS)
 
