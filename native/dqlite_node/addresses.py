@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import socket
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -20,6 +21,8 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import ClusterError, NodeError
 
 MAX_THREADS = 16
+#: Seconds until a peer that was refused is checked again; each check costs both sides a login.
+REFUSAL_PAUSE = 0.5
 #: How the address of a private member begins; the user id of its owner follows.
 PRIVATE = "@dqlite-"
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})  # noqa: S104 - names to refuse
@@ -159,6 +162,7 @@ class Dialer:
         self._check = check
         self._lock = threading.Lock()
         self._failures: dict[str, BaseException] = {}
+        self._refusals: dict[str, tuple[int, float]] = {}  # the wanted id, and when (monotonic)
 
     @property
     def failures(self) -> dict[str, BaseException]:
@@ -168,9 +172,15 @@ class Dialer:
 
     def __call__(self, address: str, member_id: int) -> int | None:
         """Return a descriptor, which the caller owns, of a connection to this member; else None."""
+        refused_id, refused_at = self._refusals.get(address, (None, 0.0))
+        if refused_id == member_id and time.monotonic() < refused_at + REFUSAL_PAUSE:
+            return None
+
         try:
             descriptor = self._connect(address, member_id)
         except BaseException as error:
+            if isinstance(error, ClusterError):
+                self._refusals[address] = member_id, time.monotonic()
             self._note_failure(address, error)
             return None
 

@@ -10,7 +10,7 @@ import pytest
 
 from dqlite_dbapi import Timeout
 from dqlite_dbapi.options import split_address
-from dqlite_node import NodeError
+from dqlite_node import ClusterError, NodeError
 from dqlite_node.addresses import Dialer, check_address, check_advertised, numeric_address
 
 
@@ -115,6 +115,19 @@ def test_dial_failure_is_recorded_and_logged_once(port, own_log):
     assert not dial.failures
     assert dial(address, 2) is None
     assert [record.levelno for record in own_log.records] == [30, 20, 30]
+
+
+def test_wrong_peer_is_not_asked_again_at_each_attempt(monkeypatch):
+    monkeypatch.setattr("dqlite_node.addresses.REFUSAL_PAUSE", 3600)
+    asked = []
+
+    def refuse(_address, member_id):
+        asked.append(member_id)
+        raise ClusterError("its address leads to another member")
+
+    dial = Dialer(2.0, refuse)
+    assert [dial("db2:9001", member_id) for member_id in (2, 2, 2, 5)] == [None] * 4
+    assert asked == [2, 5]
 
 
 @pytest.mark.parametrize("address", ["nonsense", "no-such-host.invalid:1", "\0:1"])

@@ -5,14 +5,20 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack, closing
 from itertools import chain, repeat
+from types import SimpleNamespace
 
 import pytest
 
-from dqlite_dbapi import Client, OperationalError
+from dqlite_dbapi import Client, OperationalError, parse_options
 from dqlite_dbapi.network import dns_cache
+from dqlite_dbapi.network.sync_io import SyncIO
+from dqlite_dbapi.protocol.health import WEIGHT_BITS, JoinState, Probe, Survey
+from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.wire.responses import ListedMember, Metadata
 from dqlite_node import App
 from dqlite_node.addresses import Dialer
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.replica import catch_up
 from dqlite_node.settings import Settings
 from tests.support import raft
 from tests.support.hosts import write
@@ -157,6 +163,39 @@ def test_next_ip_address_of_a_name_is_tried_after_a_wrong_member(two_peers, dial
     answer_with(monkeypatch, lambda: [12, 11])
     assert "leads to another member" in dial(two_peers, 11)
     assert dial(two_peers, 11) == "127.0.0.11"
+
+
+def test_member_does_not_report_a_stranger_as_behind(two_peers, tmp_path, monkeypatch):
+    """Its own name leads to a member of no cluster, or of another one, and then to itself."""
+    monkeypatch.setattr(catch_up, "TIMEOUT", 60)
+    settings = Settings(two_peers, two_peers, str(tmp_path), None, 11)
+    host = 12
+    answer_with(monkeypatch, lambda: [host])
+    weights = []
+    for host in (12, 11):
+        catch_up.CatchUp(settings, MemberList(settings), 11, lambda: None).begin()
+        address = two_peers.replace("peer.test", f"127.0.0.{host}")
+        with Client(address, timeout=60) as client:
+            weights.append(client.describe(address).weight)
+    assert weights == [0, JoinState.BEHIND << WEIGHT_BITS]
+
+
+def test_health_does_not_take_a_spare_without_a_list_for_a_voter():
+    listed = tuple(ListedMember(n, f"db{n}:1", role) for n, role in enumerate([0, 0, 2], 1))
+    survey = Survey(["db1:1"])
+    survey.add(Probe("db1:1", "db1:1", listed, Metadata(0, 0), profile=Profile(id=1)))
+    for address in ("db2:1", "db3:1"):
+        survey.add(Probe(address, metadata=Metadata(0, 0), profile=Profile(id=3)))
+    errors = [each.error for each in survey.health().members]
+    assert errors == [None, "its address leads to another member, db3:1", None]
+
+
+def test_checked_address_keeps_the_scope_of_a_link_local_one():
+    io = SyncIO(parse_options("db2:9001"))
+    peer = ("fe80::2", 9001, 0, socket.if_nametoindex("lo"))
+    io._address, io._socket = "db2:9001", SimpleNamespace(getpeername=lambda: peer)
+    numeric, io._socket = io.numeric_address, None
+    assert dns_cache.resolve(numeric)[0].sockaddr == peer
 
 
 def test_member_refuses_a_connection_with_its_own_id(make_node):

@@ -243,6 +243,7 @@ class CatchUp:
     def _publish(self, *, is_behind: bool) -> None:
         """Publish through the member's weight that it is behind, or restore the real weight."""
         client = self._members.client(TIMEOUT, [self._address])
+        client.required_id = self._id  # after a move, its name may still lead to any other member
         weight = client.describe(self._address).weight
         shows_behind = weight >> WEIGHT_BITS == JoinState.BEHIND
         if is_behind and not shows_behind:
