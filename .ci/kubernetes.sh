@@ -172,6 +172,6 @@ fi
 [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null || fail 'a private Kubernetes cluster needs root on Debian'
 command -v micromamba >/dev/null || fail 'a private Kubernetes cluster needs micromamba, to fetch Kubernetes from conda-forge'
 grep -q '^[0-9]*:memory:' /proc/self/cgroup ||
-    fail 'a private Kubernetes cluster needs cgroups v1; use a virtual machine that boots with systemd.unified_cgroup_hierarchy=0'
+    fail 'a private Kubernetes cluster needs cgroups v1; use a virtual machine that boots with systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1'
 install_programs "$(realpath -m "$folder")/programs/kubernetes-$VERSION"
 exec bash .ci/docker.sh "$folder" bash .ci/kubernetes.sh "$folder" "$@"

@@ -68,6 +68,7 @@ def test_lost_volume(cluster):
 
 
 def test_three_members_to_five_and_back(cluster):
+    """The way back is the harder one: the file is applied before the manual's commands."""
     options, go_back = examples("test_three_members_to_five_and_back")
     for_three = cluster.manifest.read_text()
     with cluster.step("3 to 5", members=5):
@@ -76,6 +77,7 @@ def test_three_members_to_five_and_back(cluster):
         cluster.run(APPLY)
     with cluster.step("5 to 3 in one step", may_fail=True):
         cluster.manifest.write_text(for_three)
+        cluster.run(APPLY)
         cluster.run(go_back)
     assert "books-3" not in cluster.run("kubectl get pvc")
 
@@ -94,17 +96,18 @@ def test_recovery(cluster):
         wait_until(lambda: cluster.status("books-2")["leader"] is None, PATIENCE, 1)
         assert "log term" in cluster.run(look)
         cluster.run(recover)
+    assert "books-recover" not in cluster.run("kubectl get pods")
 
 
 def test_backup_and_restore(cluster):
-    back_up, start_empty, restore = examples("test_backup_and_restore")
+    back_up, look, restore = examples("test_backup_and_restore")
     with cluster.step("a backup"):
         saved = set(cluster.requests("confirmed"))
         cluster.run(back_up)
     with cluster.step("the backup restored into empty volumes"):
         cluster.stop_application()
         cluster.given_up |= set(cluster.requests("confirmed")) - saved
-        (dump,) = (word for word in cluster.run(start_empty).split() if word.endswith(".db"))
-        assert "equal to the source" in cluster.run(restore.replace("Mon.db", dump))
+        assert ".db" in cluster.run(look)
+        assert "equal to the source" in cluster.run(restore)
         cluster.start_application()
     cluster.run(back_up.partition("backup.yaml\n")[2].replace("first-backup", "second-backup"))
