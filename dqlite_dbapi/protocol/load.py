@@ -36,8 +36,8 @@ class LoadFigures(NamedTuple):
     that the driver repeats by itself.
 
     `lock_held`: seconds for which the write lock was held. `lock_idle`: those of them in which no
-    statement of its holder ran. `lock_wait`: seconds that writers have waited for the lock or for
-    their turn, added up. As rates, the first two are shares of the time, and the third is the
+    statement of its holder ran. `lock_wait`: seconds that writers have waited for the lock, a row
+    or their turn, added up. As rates, the first two are shares of the time, and the third is the
     average number of waiting writers.
     """
 

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi import Client, IntegrityError, connect
+from dqlite_dbapi import Busy, Client, IntegrityError, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.member.test_replay_turns import NEW, start_turns
@@ -90,7 +90,7 @@ def test_a_statement_that_waits_or_is_replayed_counts_once(writers):
     first.execute(COUNT)
     writers.park()
     writers.send_to_wait(second, COUNT)
-    assert running_times(writers) == set()  # a row is not the write lock
+    assert running_times(writers) == {"lock_wait"}  # for the row
     first.execute("COMMIT")
     rows_of(second)
     second.execute("COMMIT")
@@ -104,6 +104,16 @@ def test_a_writer_that_gives_up_counts_as_busy_and_waits_no_more(writers):
     assert events_since(before, writers) == [0, 0, 0, 1]
     assert entry(writers)["counters"]["lock_wait"] > before["counters"]["lock_wait"]
     assert running_times(writers) == {"lock_held", "lock_idle", "lock_avoidable"}
+
+
+def test_a_writer_waits_only_once_for_its_busy_timeout(writers):
+    writers.plain.execute("BEGIN IMMEDIATE")
+    with closing(connect(writers.address, writers.database, busy_timeout=0.01)) as db:
+        before = entry(writers)
+        for _ in range(50):
+            with pytest.raises(Busy):
+                db.execute(COUNT)
+        assert entry(writers)["counters"]["busy_errors"] - before["counters"]["busy_errors"] == 50
 
 
 def test_the_times_lie_between_those_that_the_client_sees(writers):

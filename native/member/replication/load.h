@@ -11,7 +11,7 @@ enum figure {
 	LOCK_HELD,
 	LOCK_IDLE,      /* it is held, and no statement of its holder runs */
 	LOCK_AVOIDABLE, /* the same, in a transaction that begin=concurrent could help */
-	LOCK_WAIT,      /* for the write lock, or for the turn */
+	LOCK_WAIT,      /* for the write lock, a row or the turn */
 	TURN_WAIT,
 	TIMES,
 	COUNTED_COMMITS = TIMES,
