@@ -108,17 +108,15 @@ static int compute_chunk(struct store *s, const struct version *v, uint32_t chun
 	}
 	uint64_t moves = s->moves;
 	ssize_t filed = read_filed_crcs(s, first, count, crcs);
+	int error = errno;
 	if (moves != s->moves) {
 		return EAGAIN;
-	}
-	if (filed < 0) { /* the files of a removed database may be gone before the store hears of that */
-		return errno == ENOENT && is_tombstone(s->confirmed->header) ? ESTALE : errno;
 	}
 	for (uint32_t i = 0; i < count; i++) {
 		const struct page *p = is_filed ? NULL : find_page(v->root, first + i);
 		p = p != NULL || is_filed ? p : find_page(v->held, first + i);
-		if (p == NULL && i >= filed) {
-			return ENODATA;
+		if (p == NULL && i >= filed) { /* only then: the file may be that of a removed database of this name, and gone */
+			return filed < 0 ? error : ENODATA;
 		}
 		crcs[i] = p != NULL ? crc_of(p) : crcs[i];
 	}
