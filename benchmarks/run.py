@@ -32,6 +32,7 @@ from benchmarks import (
     emulation,
     figures,
     goals,
+    key_cases,
     measurement,
     modelled,
     regressions,
@@ -43,6 +44,7 @@ from benchmarks.workloads.database import ORDERS
 from benchmarks.worlds import Arena, Arenas, Places, Process, Reply, World
 from dqlite_node import NodeError, engine_version
 
+ROUNDS = 10
 QUICK_ROUNDS = 2
 #: The parts of a report that have figures, each by the keys of its cases.
 SECTIONS = ("cases", "writers", "modelled", "commits")
@@ -69,6 +71,7 @@ class Options(NamedTuple):
     peers: bool
     baseline: Path | None
     compare: bool
+    all_cases: bool
     directory: str
     disk: str | None
     file_system: str
@@ -90,6 +93,16 @@ class Plan(NamedTuple):
             cases=[case for case in self.cases if case.key in keys],
             cells=[cell for cell in self.cells if cell.key in keys],
             workloads={key: case for key, case in self.workloads.items() if key in keys},
+        )
+
+    def beside(self, checkout: Path) -> Plan:
+        """Return the plan for a comparison with another checkout."""
+        return self._replace(
+            cases=[key_cases.with_more_rounds(case).beside(checkout) for case in self.cases],
+            workloads={
+                key: key_cases.with_short_turns(case) if key in key_cases.KEYS else case
+                for key, case in self.workloads.items()
+            },
         )
 
 
@@ -170,7 +183,11 @@ def _machine(options: Options) -> dict[str, Any]:
 @click.command()
 @click.option("--case", "patterns", multiple=True, help="Only cases whose key begins so.")
 @click.option("--list", "listing", is_flag=True, help="Print the keys of the cases.")
-@click.option("--rounds", default=10, show_default=True, help="Turns of each contestant.")
+@click.option(
+    "--rounds",
+    type=click.IntRange(1),
+    help=f"Turns of each contestant. [default: {ROUNDS}; {key_cases.ROUNDS} with --compare]",
+)
 @click.option("--quick", is_flag=True, help="Few rounds of less work: under a minute, and rough.")
 @click.option("--peers/--no-peers", default=True, show_default=True, help="Measure others too.")
 @click.option("--directory", default="/dev/shm", show_default=True, help="Where the data lies.")  # noqa: S108
@@ -203,6 +220,7 @@ def _machine(options: Options) -> dict[str, Any]:
     help="Measure only this checkout and the baseline, by default the last release."
     " Fail if a row has lost more than 15 %.",
 )
+@click.option("--all", "all_cases", is_flag=True, help="Compare all cases, not only the key ones.")
 @click.option(
     "--from-json",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -221,6 +239,7 @@ def main(
         _list_cases()
         return
 
+    rest["rounds"] = rest["rounds"] or (key_cases.ROUNDS if rest["compare"] else ROUNDS)
     report = json.loads(from_json.read_bytes()) if from_json else _run(Options(**rest))
     if rest["compare"] or "compared" in report:
         if pages or plots or "compared" not in report:
@@ -258,6 +277,10 @@ def _plan(options: Options) -> Plan:
     workloads = {
         key: case for key, case in WORKLOAD_CASES.items() if key.startswith(patterns or "")
     }
+    if options.compare and not (patterns or options.all_cases):
+        cases = [case for case in cases if case.key in key_cases.KEYS]
+        cells = {key: cell for key, cell in cells.items() if key in key_cases.KEYS}
+        workloads = {key: case for key, case in workloads.items() if key in key_cases.KEYS}
     if options.quick and not patterns:
         cases = [case for case in cases if not any(s in case.key for s in SLOW)]
         cells.clear()
@@ -318,7 +341,7 @@ def _run(options: Options) -> dict[str, Any]:
     if options.compare and checkout is not None:
         report |= {"compared": _compared(plan), "repeated": _no_figures()}
         report["machine"]["baseline"] = checkout.name
-        plan = plan._replace(cases=[case.beside(checkout) for case in plan.cases])
+        plan = plan.beside(checkout)
 
     ready, absent = _build(plan, options, checkout)
     report["absent"] = absent | plan.left_out

@@ -36,6 +36,8 @@ JOINED = (
 )
 BLOB_READ = "SELECT data FROM large"
 BLOB_WRITE = "INSERT OR REPLACE INTO written VALUES (1, ?)"
+#: For tables that SQLAlchemy creates: the default of `dqlite://`, which other sides need by name.
+TABLE_OPTIONS = {"sqlite_autoincrement": True}
 
 
 def _member_seconds() -> float:

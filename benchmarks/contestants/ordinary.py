@@ -41,6 +41,8 @@ NOW = datetime.datetime(2026, 1, 1)
 class Base(DeclarativeBase):
     """Of the mapped tables."""
 
+    __table_args__ = harness.TABLE_OPTIONS
+
 
 class Parent(Base):
     """An object with values of several types."""
@@ -71,6 +73,7 @@ class Wide(Base):
         Base.metadata,
         sa.Column("id", sa.Integer, primary_key=True),
         *(sa.Column(f"c{n}", sa.Integer if n % 2 else sa.String) for n in range(19)),
+        **harness.TABLE_OPTIONS,
     )
 
 

@@ -48,6 +48,8 @@ _STANDBYS = sa.text("SELECT count(*) FROM pg_stat_replication WHERE sync_state =
 class Base(DeclarativeBase):
     """Of the mapped tables."""
 
+    __table_args__ = harness.TABLE_OPTIONS
+
 
 class Account(Base):
     """Has a number of orders."""

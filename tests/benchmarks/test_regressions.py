@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import cases, contestants, emulation, measurement, regressions, run
+from benchmarks import cases, contestants, emulation, key_cases, measurement, regressions, run
 from benchmarks.comparison import Setup, TurnError
 
 #: For each section of a report: a case, and a contestant in it.
@@ -112,6 +112,19 @@ def test_saved_comparison_has_the_same_result(compare, tmp_path):
     assert json.loads(path.read_bytes())["repeated"]["commits"]
     done = CliRunner().invoke(run.main, [f"--from-json={path}"])
     assert (done.exit_code, "has lost 50%" in done.output) == (1, True)
+
+
+@pytest.mark.usefixtures("compare")
+def test_comparison_has_the_key_cases_unless_all_are_asked_for(monkeypatch, tmp_path):
+    def compared(*options):
+        path = tmp_path / "figures.json"
+        CliRunner().invoke(run.main, ["--compare", f"--json={path}", *options])
+        return json.loads(path.read_bytes())["compared"]
+
+    monkeypatch.setattr(run, "_results", lambda *_: (each for each in ()))
+    listed = CliRunner().invoke(run.main, ["--list"]).output.splitlines()
+    assert compared().keys() == set(key_cases.KEYS)
+    assert compared("--all").keys() == {line.split()[0] for line in listed}
 
 
 def test_each_case_has_the_same_turns_on_the_members_of_the_baseline(tmp_path):
