@@ -76,7 +76,7 @@ clean: ## remove what the other targets made
 
 ##@ Releases
 
-release-check: ready-environment ## run all that a release needs, or what has not passed yet (four hours; ARGS=--list, ARGS=--full)
+release-check: ready-environment ## run all that a release needs, or what has not passed yet (two hours; ARGS=--list, ARGS=--full)
 	@$(run) .ci/release_check.py $(ARGS)
 
 api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
@@ -230,7 +230,7 @@ soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and l
 bench: ready-test ready-disks ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
 	@$(run) benchmarks/run.py $(ARGS)
 
-regressions: ready-test ready-disks ## the benchmark beside the last release; fails if a row has lost more than 15 % (ARGS="--case KEY")
+regressions: ready-test ready-disks ## the benchmark's key cases beside the last release; fails if a row has lost more than 15 % (ARGS=--all: every case)
 	@$(run) benchmarks/run.py --compare $(ARGS)
 
 figures: ready-test ready-disks ## the figures of bench, written into the tables and pictures of performance.md and benchmarks/README.md

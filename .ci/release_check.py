@@ -50,13 +50,6 @@ def locked() -> Iterator[int]:
         fcntl.flock(lock, fcntl.LOCK_UN)  # also for daemons that a finished step has left
 
 
-def sample_size(step: Step) -> str:
-    """Return how much of its full trial a step has run; "" if it is not a sample."""
-    log = log_path(step)
-    output = log.read_text("utf-8", "replace") if log.exists() else ""
-    return ", ".join(re.findall(r"(?m)^sample: (.+)", output)) or step.sample
-
-
 def print_table(results: Mapping[Step, Result]) -> None:
     """Print a row for each step, and for each level how many have passed."""
     for level, heading in HEADINGS.items():
@@ -66,7 +59,7 @@ def print_table(results: Mapping[Step, Result]) -> None:
             log = log_path(step) if log_path(step).exists() else "in .ci/run"
             details = ""
             if result.fingerprint:
-                details = f"{timedelta(seconds=result.seconds)}  {sample_size(step):<24}{log}"
+                details = f"{timedelta(seconds=result.seconds)}  {step.sample:<24}{log}"
             print(f"  {step.name:<21}{result.outcome:<14}{details}".rstrip())
 
         passed = sum(result.outcome == PASSED for result in rows.values())

@@ -10,7 +10,6 @@ address | thread) ;;
 esac
 
 python=$(realpath -s "${VENV:-.venv}/bin/python")
-cache=$PWD/build/sanitize-cache # remembers failed tests, which the next sample must include
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -26,7 +25,7 @@ run() {
         preload="$preload $(gcc -print-file-name="$name")"
     done
     shift
-    (cd "$work/code" && LD_PRELOAD="$preload" "$python" -m pytest -q -p no:randomly -o cache_dir="$cache" "$@")
+    (cd "$work/code" && LD_PRELOAD="$preload" "$python" -m pytest -q -p no:randomly "$@")
 }
 
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc
@@ -63,7 +62,8 @@ if [ "${SANITIZER:-thread}" = thread ]; then
     build -fsanitize=thread
     # Large transactions and limits of memory and of milliseconds are left out: members need too much of both here.
     # So is the test that starts sh, which crashes with this library.
-    run libtsan.so $members \
+    # The others are several times slower, and some would meet the usual time limit.
+    run libtsan.so $members --timeout 600 \
         -k "not ($unfit or checkpoint or few_limits or large or long_statements or meanwhile or much or restart or shell_shows or vacuum)" "$@" ||
         status=1
     "$python" .ci/races.py "$work" || status=1

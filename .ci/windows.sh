@@ -14,13 +14,10 @@ for_tests="aiosqlite cryptography<42 hypothesis pexpect pytest pytest-timeout tr
 unset PYTHONDONTWRITEBYTECODE # each program that a test starts would compile the library again
 export WINEPREFIX="$PWD/.pythons/wine" WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe="
 
-need() {
-    command -v "$1" >/dev/null || { echo "windows: $1 is missing: $2" >&2 && exit 1; }
-}
-
-need wine "apt-get install --no-install-recommends wine wine64"
+sh .ci/bootstrap.sh wine
 if [ ! -e "$folder/python.exe" ]; then
-    need micromamba "install it, to fetch Python for Windows from conda-forge"
+    command -v micromamba >/dev/null ||
+        { echo "windows: install micromamba, which fetches Python for Windows from conda-forge" >&2 && exit 1; }
     echo "windows: installing conda-forge's Python $version into $folder" >&2
     rm -rf "$folder" # what an interrupted installation has left
     micromamba create --yes --quiet --no-pyc --prefix "$folder" --platform win-64 --override-channels \

@@ -241,7 +241,7 @@ def test_changed_file_invalidates_only_the_steps_that_depend_on_it(real_steps):
 
     short = [step for step in real_steps if step.level is Level.SHORT]
     assert readers("CHANGELOG.md") == {"docs", "lint", "test", "test-slow", "clean-checkout"}
-    assert readers("tests/faults/life/judge.py") & {"life", "fuzz", "matrix"} == {"life"}
+    assert readers("tests/faults/life/judge.py") & {"life", "sanitize", "slice"} == {"life"}
     for path in ("dqlite_dbapi/pool.py", "native/member/a.c", "tests/support/ports.py", "new/file"):
         assert len(readers(path)) == len(short)
 
@@ -267,36 +267,9 @@ def test_fault_matrix_sample_covers_every_fault_and_is_determined_by_its_seed():
     assert chosen_sample(1) == chosen_sample(1) != chosen_sample(2)
 
 
-def test_sampled_run_stops_at_its_time_limit_and_is_ordered_by_its_seed(tmp_path):
-    def passed(options):
-        output = shell(
-            f"cd {tmp_path}; PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable}"
-            f" -m pytest -v -p tests.support.sampling {options} || :"
-        )
-        return re.findall(r"(\w+) PASSED", output)
-
-    (tmp_path / "test_all.py").write_text("".join(f"def test_{n}(): pass\n" for n in range(20)))
-    everything = passed("--shuffle=1 --stop-after=60")
-    assert len(everything) == 20
-    assert passed("--shuffle=1 --stop-after=0") == everything[:1]
-    assert passed("--shuffle=2") != everything
-    (tmp_path / "test_new.py").write_text("def test_new(): assert False\n")
-    assert passed("--shuffle=1") == everything
-    (tmp_path / "test_new.py").write_text("def test_new(): pass\n")
-    assert passed("--stop-after=0") == ["test_0", "test_new"]  # late, but it had failed
-
-
 @pytest.mark.usefixtures("check")
 def test_table_says_how_much_of_each_sample_has_run(capsys):
-    Path("test_all.py").write_text("".join(f"def test_{n}(): pass\n" for n in range(20)))
-    command = (
-        f"PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable} -B -m pytest"
-        " -p tests.support.sampling --stop-after=0"
-    )
-    steps = [Step("timed", command), Step("fixed", "true", sample="6 of 30 steps")]
-
+    steps = [Step("short", "true", sample="6 of 30 steps")]
     for arguments in ([], ["--list"]):
         assert release_check.main(lambda seed: steps, arguments) == 0
-        table = capsys.readouterr().out
-        assert re.search(r"timed +passed .* 1 of 20 tests ", table)
-        assert re.search(r"fixed +passed .* 6 of 30 steps ", table)
+        assert re.search(r"short +passed .* 6 of 30 steps ", capsys.readouterr().out)
