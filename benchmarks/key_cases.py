@@ -11,7 +11,7 @@ TURN = 0.5  #: seconds, of a workload. Short turns let both sides meet the same 
 #: Cases of one client, each with its share of the rounds: short and uneven ones need more.
 SHARES = {
     "connect-pinned": 3,
-    "first-row-cold": 0.75,
+    "first-row-cold": 2,
     "select1-pinned": 3,
     "select1-asyncio-pinned": 3,
     "insert-3-tmpfs": 3,
@@ -19,11 +19,11 @@ SHARES = {
     "fetch-pinned": 2,
     "blob-read-10": 2,
     "blob-write-10": 2,
-    "orm-load": 1.5,
+    "orm-load": 3,
     "orm-insert": 1.5,
     "work-savepoints": 1.5,
     "work-migrate": 1.5,
-    "work-restore": 0.75,
+    "work-restore": 1.25,
     "work-query": 1.5,
 }
 #: Cases on three members with a secret.
