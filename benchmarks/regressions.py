@@ -16,6 +16,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from benchmarks.contestants import BUILT, AbsentError, baseline_of
+from benchmarks.key_cases import KEYS
 from tests.releases import builds
 
 MAX_LOSS = 0.15
@@ -58,8 +59,10 @@ class Row(NamedTuple):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it fails the comparison. A row that is new since the baseline does not."""
-        return not self.first.is_baseline if isinstance(self.first, Missing) else self.has_lost
+        """Whether it fails the comparison. Only a row of no key case may be new to the baseline."""
+        if isinstance(self.first, Missing):
+            return not self.first.is_baseline or self.key in KEYS
+        return self.has_lost
 
     @property
     def remark(self) -> str:

@@ -98,6 +98,13 @@ def test_row_without_figures_is_named_and_fails_unless_the_baseline_cannot_run_i
     assert (done.exit_code, remark in done.output) == (status, True), done.output
 
 
+def test_key_case_that_the_baseline_cannot_run_fails(compare, monkeypatch):
+    """Else a baseline that does not start would pass the release check with nothing compared."""
+    monkeypatch.setitem(ROWS, "commits", ("commits-bulk-flush", "modelled"))
+    done = compare("commits", {"error": "no start", "in_baseline": True})
+    assert (done.exit_code, "the baseline cannot run it: no start" in done.output) == (1, True)
+
+
 def test_rows_that_were_left_out_or_not_reached_fail(compare, monkeypatch):
     monkeypatch.setattr(emulation, "missing_for_disks", lambda _: "root")
     done = compare("commits", options=["--case=commits-plain-flush"])
