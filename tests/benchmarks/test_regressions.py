@@ -100,7 +100,7 @@ def test_row_without_figures_is_named_and_fails_unless_the_baseline_cannot_run_i
 
 def test_key_case_that_the_baseline_cannot_run_fails(compare, monkeypatch):
     """Else a baseline that does not start would pass the release check with nothing compared."""
-    monkeypatch.setitem(ROWS, "commits", ("commits-bulk-flush", "modelled"))
+    monkeypatch.setattr(regressions, "KEYS", [ROWS["commits"][0]])
     done = compare("commits", {"error": "no start", "in_baseline": True})
     assert (done.exit_code, "the baseline cannot run it: no start" in done.output) == (1, True)
 
