@@ -277,10 +277,6 @@ def _plan(options: Options) -> Plan:
     workloads = {
         key: case for key, case in WORKLOAD_CASES.items() if key.startswith(patterns or "")
     }
-    if options.compare and not (patterns or options.all_cases):
-        cases = [case for case in cases if case.key in key_cases.KEYS]
-        cells = {key: cell for key, cell in cells.items() if key in key_cases.KEYS}
-        workloads = {key: case for key, case in workloads.items() if key in key_cases.KEYS}
     if options.quick and not patterns:
         cases = [case for case in cases if not any(s in case.key for s in SLOW)]
         cells.clear()
@@ -288,14 +284,17 @@ def _plan(options: Options) -> Plan:
     if not (cases or cells or workloads):
         raise click.UsageError("no such case; --list shows them")
 
+    wanted = {*(case.key for case in cases), *cells, *workloads}
+    if options.compare and not (patterns or options.all_cases):
+        wanted.intersection_update(key_cases.KEYS)
+
     left_out = {}
     if missing := emulation.missing_for_disks(options.file_system):
         keys = [case.key for case in cases if any(turn.world.slow_disk for turn in case.turns)]
         keys += [key for key, case in (cells | workloads).items() if case.conditions.emulates_disk]
-        left_out = dict.fromkeys(keys, f"its emulated disk needs {missing}")
+        left_out = {key: f"its emulated disk needs {missing}" for key in keys if key in wanted}
 
-    plan = Plan(cases, list(cells.values()), workloads, left_out)
-    return plan.only({*(case.key for case in cases), *cells, *workloads} - left_out.keys())
+    return Plan(cases, list(cells.values()), workloads, left_out).only(wanted - left_out.keys())
 
 
 def _compared(plan: Plan) -> dict[str, list[str]]:
