@@ -35,9 +35,14 @@ def _listed() -> list[Release]:
     return [Release(commit, version, int(number)) for commit, version, number in rows]
 
 
+def release_of(version: str) -> Release:
+    """Return the first listed commit of a version."""
+    return next(each for each in RELEASES if each.version == version)
+
+
 RELEASES = _listed()
 LAST = RELEASES[-1]
-FIRST_WITH_PINS = next(each for each in RELEASES if each.version == "0.2.0")
+FIRST_WITH_PINS = release_of("0.2.0")
 
 
 def run(*command: str | Path, **options: Any) -> str:

@@ -15,7 +15,7 @@ from alembic.migration import MigrationContext
 
 from dqlite_dbapi import connect
 from dqlite_node import Node
-from tests.releases.builds import PROGRAMS, RELEASES, ROOT, run
+from tests.releases.builds import PROGRAMS, ROOT, release_of, run
 from tests.releases.marks import BUILD_TIMEOUT
 from tests.support.migrations import run_revisions
 from tests.support.ports import reserve_port
@@ -23,7 +23,7 @@ from tests.support.reader import blocks, quoted
 
 pytestmark = [pytest.mark.release, BUILD_TIMEOUT]
 
-FAULTY = next(each for each in RELEASES if each.version == "0.7.0")
+FAULTY = release_of("0.7.0")
 CHANGELOG = ROOT / "CHANGELOG.md"
 OUTCOMES = ("wrong", "right")
 

@@ -8,14 +8,14 @@ import pytest
 import sqlalchemy as sa
 
 from dqlite_node import Node
-from tests.releases.builds import RELEASES, run
+from tests.releases.builds import release_of, run
 from tests.releases.marks import BUILD_TIMEOUT
 from tests.support.migrations import run_revisions
 
 pytestmark = BUILD_TIMEOUT
 
 #: The last release whose engines had foreign keys off by default.
-KEYS_OFF = next(each for each in RELEASES if each.commit.startswith("9ad0921"))
+KEYS_OFF = release_of("0.7.0")
 PROGRAM = """
 import sys
 import sqlalchemy as sa

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from tests.releases.builds import RELEASES, run
+from tests.releases.builds import release_of, run
 from tests.releases.marks import BUILD_TIMEOUT
 
 pytestmark = [pytest.mark.release, BUILD_TIMEOUT]
 
-PREVIOUS = next(each for each in RELEASES if each.version == "0.7.0")
+PREVIOUS = release_of("0.7.0")
 PROGRAM = """
 import sys
 from datetime import datetime

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from dqlite_dbapi import AuthenticationError, OperationalError
-from tests.releases.builds import RELEASES
+from tests.releases.builds import release_of
 from tests.releases.machines import MACHINES, Site
 from tests.releases.marks import BUILD_TIMEOUT
 from tests.support.logins import OLD, replace_secrets
@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.root, BUILD_TIMEOUT]
 
 #: The last release whose members started anywhere without a secret.
-OPEN_ANYWHERE = next(each for each in RELEASES if each.commit.startswith("9ad0921"))
+OPEN_ANYWHERE = release_of("0.7.0")
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ import alembic
 import pytest
 
 from dqlite_dbapi import Client, connect
-from tests.releases.builds import PROGRAMS, RELEASES, ROOT, run
+from tests.releases.builds import PROGRAMS, ROOT, release_of, run
 from tests.releases.machines import MACHINES, Site
 from tests.releases.marks import BUILD_TIMEOUT
 from tests.support.reader import blocks, quoted
@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.root, BUILD_TIMEOUT]
 
-WRITTEN_FOR = next(each for each in RELEASES if each.version == "0.7.0")
+WRITTEN_FOR = release_of("0.7.0")
 CHANGELOG = ROOT / "CHANGELOG.md"
 NEW = sys.executable
 NEW_CHECK = """
