@@ -132,7 +132,7 @@ unlocked: ready-test-core ready-network ## the dialects' tests on the newest Pyt
 	@sh .ci/versions.sh unlocked
 	@.venv-unlocked/bin/python -m pytest $(or $(ARGS),tests/sqlalchemy -m 'not release' $(spread))
 
-windows: ready-test-core ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
+windows: ready-test-core ready-wine ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
 	@sh .ci/windows.sh $(or $(ARGS),$(call files_with,windows) -m 'windows and not linux')
 
 test-client: ## tests of the client that need no member, for macOS and Windows
@@ -237,7 +237,7 @@ figures: ready-test ready-disks ## the figures of bench, written into the tables
 	@$(run) benchmarks/run.py --page docs/reference/performance.md --page benchmarks/README.md --plots docs/reference/img $(ARGS)
 
 # .ci/bootstrap.sh says what each of these installs.
-ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind postgres)
+ready := $(addprefix ready-,environment demo test-core test dev fuzz servers site browser outages network disks valgrind wine postgres)
 .PHONY: $(ready)
 $(ready): ready-%:
 	@sh .ci/bootstrap.sh $*

@@ -14,7 +14,6 @@ for_tests="aiosqlite cryptography<42 hypothesis pexpect pytest pytest-timeout tr
 unset PYTHONDONTWRITEBYTECODE # each program that a test starts would compile the library again
 export WINEPREFIX="$PWD/.pythons/wine" WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe="
 
-sh .ci/bootstrap.sh wine
 if [ ! -e "$folder/python.exe" ]; then
     command -v micromamba >/dev/null ||
         { echo "windows: install micromamba, which fetches Python for Windows from conda-forge" >&2 && exit 1; }
