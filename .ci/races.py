@@ -17,9 +17,12 @@ from pathlib import Path
 
 _ACCESS = re.compile(r"  (Previous )?(atomic )?(read|write) of size", re.I)
 #: libdqlite closes a descriptor before it removes it from epoll. That has no effect on a file that
-#: another thread has opened with the same number meanwhile.
+#: another thread has opened with the same number meanwhile. `UvWriterClose` removes it twice, and
+#: has a frame of its own only the second time.
 _REUSED_NUMBER = re.compile(
-    r"(?=.*#1 uv__platform_invalidate_fd [^\n]*\n +#2 uvAliveSegmentFinalize )(?=.*#0 open )", re.S
+    r"(?=.*#1 uv__platform_invalidate_fd [^\n]*\n +#2 (UvWriterClose|uvAliveSegmentFinalize) )"
+    r"(?=.*#0 open )",
+    re.S,
 )
 _FATAL = re.compile(r"DEADLYSIGNAL|CHECK failed|(ERROR|FATAL): ThreadSanitizer")
 

@@ -14,6 +14,7 @@ RACES = Path(__file__).resolve().parents[1] / ".ci" / "races.py"
 OUR_CALLER = "open_file native/member/store/files.c:10"
 #: The callers of `epoll_ctl` when libdqlite closes a segment's descriptor.
 FINALIZING = ("uv__platform_invalidate_fd <null>", "uvAliveSegmentFinalize src/raft/uv_append.c:10")
+CLOSING = (FINALIZING[0], "UvWriterClose src/raft/uv_writer.c:10", FINALIZING[1])
 
 
 def stack(function, *callers):
@@ -35,6 +36,7 @@ REPORTS = {
     "ours": (report(stack("memcpy", "step <null>"), stack("memcpy", OUR_CALLER)), 1),
     "others": (report(stack("memcpy", "step <null>"), stack("memcpy", "step <null>")), 0),
     "reused descriptor": (report(stack("epoll_ctl", *FINALIZING), stack("open", OUR_CALLER)), 0),
+    "removed again": (report(stack("epoll_ctl", *CLOSING), stack("open", OUR_CALLER)), 0),
     "our close": (report(stack("epoll_ctl", *FINALIZING), stack("close", OUR_CALLER)), 1),
     "another reader": (report(stack("epoll_ctl", FINALIZING[0]), stack("open", OUR_CALLER)), 1),
     "fatal": ("ThreadSanitizer:DEADLYSIGNAL\n", 1),
