@@ -188,23 +188,29 @@ def test_a_leader_steps_down_if_its_entry_sticks_on_each_new_connection(three, d
 def test_a_leader_that_is_elected_again_has_the_log_that_a_member_lacks(
     with_short_log, database, caplog
 ):
-    """The member lacks six times `kept_log`, beside the entries that are under way."""
+    """The member lacks several times `kept_log`, beside the entries that are under way.
+
+    Its link rests during the writes. Else it would keep up on a slow machine, and could be elected.
+    """
     caplog.set_level(logging.INFO, "dqlite_node")
     three, answers = with_short_log, Link(3, 1, MAIN)
 
-    def wait_for_answers(count):
-        enough = three.carried[answers] + count
-        wait_until(lambda: three.carried[answers] >= enough, 60)
+    def wait_for_pieces(link, count):
+        enough = three.carried[link] + count
+        wait_until(lambda: three.carried[link] >= enough, 60)
 
     def leaves_it_behind():
         three.rates[SLOW] = MB
         with open_at(three, database) as db:
             db.execute("CREATE TABLE IF NOT EXISTS t (body)")
             for _ in range(56):
+                three.held.add(SLOW)
                 for _ in range(5):
                     db.execute("REPLACE INTO t (rowid, body) VALUES (1, randomblob(100000))")
-                wait_for_answers(1)  # no log is kept for a silent member
-        wait_for_answers(4)
+                three.held.remove(SLOW)
+                wait_for_pieces(SLOW, 1)
+                wait_for_pieces(answers, 1)  # no log is kept for a silent member
+        wait_for_pieces(answers, 4)
 
     without_an_election(three, leaves_it_behind)
     caplog.clear()
