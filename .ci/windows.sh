@@ -9,8 +9,8 @@ version=${WINDOWS_PYTHON:-$(cat .python-version)}
 folder=$PWD/.pythons/windows-$version
 linux=${VENV:-.venv}/bin/python
 own='.[alembic,cli]'
-# Wine 8 cannot load what newer Rust compilers make: later versions of cryptography, and obstore.
-for_tests="aiosqlite cryptography<42 hypothesis pexpect pytest pytest-timeout trustme"
+# Wine 8 cannot load what newer Rust compilers make: later versions of cryptography and Hypothesis, and obstore.
+for_tests="aiosqlite cryptography<42 hypothesis<6.156 pexpect pytest pytest-timeout trustme"
 unset PYTHONDONTWRITEBYTECODE # each program that a test starts would compile the library again
 export WINEPREFIX="$PWD/.pythons/wine" WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe="
 
