@@ -45,14 +45,18 @@ def entry(writers):
     return found
 
 
+def total(writers):
+    return report(writers)[0]
+
+
 def events_since(before, writers):
     after = entry(writers)["counters"]
     return [after[name] - before["counters"][name] for name in EVENTS]
 
 
-def running_times(writers):
+def running_times(writers, of=entry):
     """Return the times that grow between two reports."""
-    before, after = (entry(writers)["counters"] for _ in range(2))
+    before, after = (of(writers)["counters"] for _ in range(2))
     return {name for name in TIMES if after[name] > before[name]}
 
 
@@ -137,8 +141,7 @@ def test_the_times_stop_when_holder_and_waiter_disconnect(writers):
         waiter.send(Request.EXEC_SQL, 0, COUNT, ())
         wait_until(lambda: running_times(writers) == {"lock_held", "lock_wait"})
     wait_until(lambda: not running_times(writers))
-    before, after = (report(writers)[0]["counters"] for _ in range(2))
-    assert before == after
+    wait_until(lambda: not running_times(writers, total))  # the waiter's write may run meanwhile
 
 
 @pytest.mark.parametrize("sql", ["BEGIN /*concurrent*/ DEFERRED", "BEGIN; CREATE TABLE u (a)"])
