@@ -55,9 +55,9 @@ def events_since(before, writers):
 
 
 def running_times(writers, of=entry):
-    """Return the times that grow between two reports."""
+    """Return the times that change between two reports."""
     before, after = (of(writers)["counters"] for _ in range(2))
-    return {name for name in TIMES if after[name] > before[name]}
+    return {name for name in TIMES if after[name] != before[name]}
 
 
 def test_the_counters_agree_with_those_of_16_clients(writers):
