@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from dqlite_dbapi import Client
 from dqlite_dbapi.options import split_address
 from dqlite_node import LocalCluster, Node
 from tests.support import raft
@@ -70,6 +71,9 @@ def peer():
         wait_for_tokens(cluster.addresses)
         cluster.kill(1)
         stack.callback(cluster.members[0].close, handover=False)
+        # A leader may also dial its side link, which carries no answers; `Peer` accepts one link.
+        with Client(cluster.addresses[0]) as client:
+            wait_until(lambda: client.health().leader is None, 60)
         yield Peer(*cluster.members, stack)
 
 
