@@ -169,14 +169,20 @@ def test_member_does_not_report_a_stranger_as_behind(two_peers, tmp_path, monkey
     """Its own name leads to a member of no cluster, or of another one, and then to itself."""
     monkeypatch.setattr(catch_up, "TIMEOUT", 60)
     settings = Settings(two_peers, two_peers, str(tmp_path), None, 11)
+
+    def weight_of(host):
+        address = two_peers.replace("peer.test", f"127.0.0.{host}")
+        with Client(address, timeout=60) as client:
+            return client.describe(address).weight
+
+    # Each member reports itself as behind at its start, until its first poll.
+    wait_until(lambda: weight_of(11) == weight_of(12) == 0, 60)
     host = 12
     answer_with(monkeypatch, lambda: [host])
     weights = []
     for host in (12, 11):
         catch_up.CatchUp(settings, MemberList(settings), 11, lambda: None).begin()
-        address = two_peers.replace("peer.test", f"127.0.0.{host}")
-        with Client(address, timeout=60) as client:
-            weights.append(client.describe(address).weight)
+        weights.append(weight_of(host))
     assert weights == [0, JoinState.BEHIND << WEIGHT_BITS]
 
 
