@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/aio_abi.h>
+#include <netinet/in.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stdbool.h>
@@ -103,6 +104,22 @@ long syscall(long number, ...)
 		usleep(now.tv_nsec % 1000 * slowest); /* the last digits differ from member to member */
 	}
 	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+}
+
+/* The kernel often runs the receiver first, and on a busy machine the sender then waits for its turn. */
+ssize_t write(int file, const void *from, size_t size)
+{
+	struct sockaddr_in peer = { 0 };
+	socklen_t length = sizeof peer;
+	int before = errno;
+	bool is_tcp = getpeername(file, (struct sockaddr *)&peer, &length) == 0 && peer.sin_family == AF_INET;
+	bool stalls = is_tcp && number_of("stall after answer") == ntohs(peer.sin_port);
+	errno = before;
+	ssize_t written = REAL(write)(file, from, size);
+	while (stalls && number_of("stall after answer") > 0) {
+		usleep(10000);
+	}
+	return written;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now)

@@ -5,6 +5,7 @@
 | `kill at removal` | n | SIGKILL, before the process removes its n-th closed segment |
 | `hanging log` | a pid | writes of this process to its log do not end |
 | `slow log` | milliseconds | each write to a log takes a random time up to that |
+| `stall after answer` | a port | a thread that has written to the client with this port hangs |
 | `no aio` | an errno | the kernel gives no new context for asynchronous I/O |
 | `bad sectors` | a path | reads of this file fail |
 | `clock ahead` | seconds | the time of day is wrong by so much |
