@@ -119,7 +119,7 @@ def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventu
         leader = cluster.members[cluster.leader_index()]
         eventually(lambda: list(leader.data_dir.glob("history/*1-*.log")))
         cluster.restart(away)
-        eventually(lambda: client.health().is_healthy or client.verify().is_verified)
+        eventually(lambda: client.verify().is_verified)
         shutil.rmtree(cluster.members[away].data_dir / "history", ignore_errors=True)
         client.transfer(cluster.members[away].id)
         (tmp_path / "away").rename(folder)
