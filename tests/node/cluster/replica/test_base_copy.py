@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import shutil
 import struct
 import threading
@@ -155,6 +156,23 @@ def test_spare_promoted_after_log_compaction_gets_all_data(
             (tmp_path / each).read_bytes() for each in (cluster.addresses[0], spare.address)
         )
         assert first == second
+
+
+def test_member_copies_once_although_heartbeats_are_rare(make_node, eventually, caplog):
+    """After the copy, over a second passes until the leader's next message."""
+    options = {"kept_log": KEPT, "network_latency_ms": 1000}
+    caplog.set_level(logging.INFO, "dqlite_node")
+    with LocalCluster(1, **options) as cluster, Client(cluster.addresses) as client:
+        spare = make_node(node_id=None, cluster=cluster.addresses, join_role=Role.SPARE, **options)
+        spare.start()
+        spare.wait_ready()
+        write_much(cluster.addresses, least=ROWS)
+        eventually(lambda: begins_after(cluster.members[0].data_dir, 10))
+        client.assign(spare.id, Role.STANDBY)
+        eventually(lambda: client.verify().is_verified and client.health().is_healthy, 30)
+        spare.stop()
+    after_join = caplog.text.split("has joined")[1]
+    assert after_join.count("has copied what it lacked") == 1
 
 
 def test_copy_is_refused_without_enough_disk_space(make_node, tmp_path):
