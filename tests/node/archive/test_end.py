@@ -14,11 +14,12 @@ from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError, LogCut
 from dqlite_node.restore.reader import Archive
-from dqlite_node.restore.restore import restore_file
+from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.made_up import follow, restored
 from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number, numbers
 from tests.node.archive.test_damage import write
 from tests.node.archive.test_generations import lead
+from tests.support.launchers import running_first
 
 pytestmark = pytest.mark.slow
 
@@ -54,6 +55,48 @@ def test_a_stop_without_the_store_warns(make_node, folder, tmp_path, caplog):
         folder.rename(tmp_path / "away")
         begin([member.address])
     assert "stops before the archive has all commits" in caplog.text
+
+
+COMMITS_LAST = """
+from contextlib import closing
+from dqlite_dbapi import connect
+from dqlite_node.archive import writer
+from dqlite_node.process.server import Server
+writer.STOP_TIMEOUT = 30
+finish = Server.finish
+
+def commit_and_finish(self):
+    with closing({connection}) as connection:
+        connection.execute({statement!r})
+    finish(self)
+
+Server.finish = commit_and_finish
+"""
+
+
+@pytest.mark.parametrize("is_client", [True, False], ids=["client", "member"])
+def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
+    make_node, folder, tmp_path, caplog, is_client
+):
+    """It is too late to take the archive over. What members write for themselves is no loss."""
+    with make_node(archive=folder, **PATIENT_STOP) as member:
+        begin([member.address])
+    address, directory = member.address, tmp_path / "new"
+    restore_member(str(folder), directory, address, Stamp(NEWEST), continues_archive=True)
+    if is_client:
+        connection = f"connect({address!r}, 'app', autocommit=True)"
+        statement = "INSERT INTO t (b) VALUES (1)"
+    else:
+        connection = "self._factory.__self__._catch_up._connect()"
+        statement = "CREATE TABLE late (a)"
+    launcher = running_first(COMMITS_LAST.format(connection=connection, statement=statement))
+    with Node(address, directory, archive=folder, launcher=launcher) as new:
+        new.wait_ready()
+    assert ("first commit came during the stop" in caplog.text) == is_client
+
+    with Node(address, directory, archive=folder, **PATIENT_STOP) as new:
+        new.wait_ready()
+    assert last_number(folder, tmp_path / "then") == is_client
 
 
 def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
