@@ -7,12 +7,13 @@ from contextlib import closing, suppress
 
 import pytest
 
-from dqlite_dbapi import ConnectionLost, Error, NodeInfo, Role, connect
+from dqlite_dbapi import Client, ConnectionLost, Error, NodeInfo, Role, connect
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError, LogCut
+from dqlite_node.local_cluster import reserve_port
 from dqlite_node.restore.reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.made_up import follow, restored
@@ -92,11 +93,40 @@ def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
     launcher = running_first(COMMITS_LAST.format(connection=connection, statement=statement))
     with Node(address, directory, archive=folder, launcher=launcher) as new:
         new.wait_ready()
-    assert ("first commit came during the stop" in caplog.text) == is_client
+    assert ("can take the archive over" in caplog.text) == is_client
 
     with Node(address, directory, archive=folder, **PATIENT_STOP) as new:
         new.wait_ready()
     assert last_number(folder, tmp_path / "then") == is_client
+
+
+@pytest.mark.parametrize("has_quorum", [True, False], ids=["quorum", "alone"])
+def test_restored_leader_archives_the_first_commit_before_a_handover_or_warns(
+    make_node, folder, tmp_path, caplog, eventually, has_quorum
+):
+    """The other voter has no archive, like one that stops before it can take the archive over."""
+    with make_node(archive=folder, **PATIENT_STOP) as member:
+        begin([member.address])
+    address, directory = member.address, tmp_path / "new"
+    restore_member(str(folder), directory, address, Stamp(NEWEST), continues_archive=True)
+    options = {"network_latency_ms": 200, **PATIENT_STOP}
+    with (
+        reserve_port() as port,
+        Node(address, directory, archive=folder, archive_interval=600, **options) as leader,
+        Node(f"127.0.0.1:{port.getsockname()[1]}", tmp_path / "other", 2, **options) as other,
+        Client([address]) as client,
+    ):
+        leader.wait_ready()
+        eventually(lambda: client.health().members[0].archive_age is not None)  # it has looked
+        client.add(other.id, other.address)
+        eventually(lambda: client.verify().is_verified, 30)
+        insert([address], 1)
+        if not has_quorum:
+            other.kill()
+            eventually(lambda: client.health().leader is None)
+        leader.close()
+    assert last_number(folder, tmp_path / "then") == has_quorum
+    assert ("stops before the archive has all commits" in caplog.text) != has_quorum
 
 
 def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
