@@ -6,12 +6,15 @@ import shutil
 from dataclasses import replace
 
 from dqlite_dbapi.options import split_address
+from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.objects import Objects
 from tests.faults.life.application import NAMES, TICKS
 from tests.faults.life.disasters import Disaster
 from tests.faults.life.model import Moment
 from tests.faults.life.restores import FORKED, Source
 from tests.faults.life.second_clusters import SecondCluster
-from tests.faults.matrix.rig import Host
+from tests.faults.matrix.rig import PATIENCE, Host
+from tests.support.waiting import wait_until
 
 
 class _WhileStopped(SecondCluster, Disaster):
@@ -41,13 +44,28 @@ class _WhileStopped(SecondCluster, Disaster):
             last = self._commit()
             branch, _ = self.branch_of_production()
             self._compare(branch, first, last.as_now)
-            self.keep_production()
-            self.site.wait_archived()  # the main line's new generation needs its first base
+            self._move_to_main_line()
             self._compare(branch, last)
             self._compare(self.site.archive, first, last.as_now)
             self._check_closed(branch)
             self._check_given_up()
         super().settle()
+
+    def _move_to_main_line(self) -> None:
+        """Keep production, and wait until its generation on the main line has a base.
+
+        The archive's age does not tell: it is that of the branch until the generation has begun.
+        """
+        main_line = Objects(self.site.archive.url, self.site.archive.key)
+        given_up = max(main_line.generations())
+        self.keep_production()
+
+        def is_restorable() -> bool:
+            newest = Generation.newest(main_line)
+            return newest.number > given_up and bool(newest.newest_base or newest.has_whole_log)
+
+        wait_until(is_restorable, PATIENCE, failure="production does not write the main line")
+        self.site.wait_archived()
 
     def _commit(self) -> Moment:
         """Return a moment that only the branch has."""
