@@ -344,8 +344,11 @@ class _Target:
         """Return the error for a time before the generation's first base."""
         generation = self._generation
         location = generation.contents.location
-        for error in generation.damage.values():
-            return error
+        # A leader begins the next generation at the start of one whose only base is damaged.
+        for each in self._generations():
+            if each is generation or not each.usable_bases:
+                for error in each.damage.values():
+                    return error
 
         if generation.usable_bases:
             return ArchiveError(
