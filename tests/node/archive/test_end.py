@@ -58,6 +58,16 @@ def test_a_stop_without_the_store_warns(make_node, folder, tmp_path, caplog):
     assert "stops before the archive has all commits" in caplog.text
 
 
+@pytest.fixture
+def successor(make_node, folder, tmp_path):
+    """The address and directory of a restored member that has yet to take the archive over."""
+    with make_node(archive=folder, **PATIENT_STOP) as member:
+        begin([member.address])
+    address, directory = member.address, tmp_path / "new"
+    restore_member(str(folder), directory, address, Stamp(NEWEST), continues_archive=True)
+    return address, directory
+
+
 COMMITS_LAST = """
 from contextlib import closing
 from dqlite_dbapi import connect
@@ -77,13 +87,10 @@ Server.finish = commit_and_finish
 
 @pytest.mark.parametrize("is_client", [True, False], ids=["client", "member"])
 def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
-    make_node, folder, tmp_path, caplog, is_client
+    successor, folder, tmp_path, caplog, is_client
 ):
     """It is too late to take the archive over. What members write for themselves is no loss."""
-    with make_node(archive=folder, **PATIENT_STOP) as member:
-        begin([member.address])
-    address, directory = member.address, tmp_path / "new"
-    restore_member(str(folder), directory, address, Stamp(NEWEST), continues_archive=True)
+    address, directory = successor
     if is_client:
         connection = f"connect({address!r}, 'app', autocommit=True)"
         statement = "INSERT INTO t (b) VALUES (1)"
@@ -102,13 +109,10 @@ def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
 
 @pytest.mark.parametrize("has_quorum", [True, False], ids=["quorum", "alone"])
 def test_restored_leader_archives_the_first_commit_before_a_handover_or_warns(
-    make_node, folder, tmp_path, caplog, eventually, has_quorum
+    successor, folder, tmp_path, caplog, eventually, has_quorum
 ):
     """The other voter has no archive, like one that stops before it can take the archive over."""
-    with make_node(archive=folder, **PATIENT_STOP) as member:
-        begin([member.address])
-    address, directory = member.address, tmp_path / "new"
-    restore_member(str(folder), directory, address, Stamp(NEWEST), continues_archive=True)
+    address, directory = successor
     options = {"network_latency_ms": 200, **PATIENT_STOP}
     with (
         reserve_port() as port,
