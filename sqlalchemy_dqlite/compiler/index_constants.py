@@ -5,7 +5,7 @@ each execution replaces a parameter that has the place and the value of such a c
 index's own text gets into the SQL.
 
 That happens only where an index can find or sort rows. Elsewhere SQLite would read the value from
-the index, which gives wrong aggregates on plain members and on those of 0.7.0.
+the index, which gives wrong aggregates on plain members.
 """
 
 from __future__ import annotations

@@ -107,7 +107,7 @@ def is_empty(connection, sql):
 
 
 def knows_age_as_leader(client):
-    """The driver of 0.7.0 asks so before it lists or copies databases."""
+    """A leader's own age is known only by its lease."""
     return client.read_copy("", "SELECT 1", age=2**62) and client.ask(Request.LEADER, 0).id == 1
 
 

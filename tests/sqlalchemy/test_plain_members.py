@@ -159,7 +159,7 @@ class TestOurMember:
         fill(db)
         with db.connect() as connection:
             session = connection.connection.driver_connection.executor.session
-            session.description = session.description.replace('"numeric"', '"other"')  # as 0.7.0
+            session.description = session.description.replace('ric": true', 'ric": false')
             sent = traced(connection)
             assert connection.scalar(select(c.price * 3).where(c.name.ilike("THÉ"))) == D(
                 "3000000.6"

@@ -1,7 +1,7 @@
 /* Keeps the promise that this member gives with each answer to a probe: for some time it neither votes nor stands. See lease.c.
  *
  * libdqlite's own timer is no such promise: it begins at the cached time of the event loop, which may be before the probe was sent,
- * and a start forgets it. So the answers of earlier releases and of other programs give no lease.
+ * and a start forgets it. So the answers of other programs give no lease.
  *
  * The usual promise is as long as the election timeout, and so delays no election. A leader that depends on a distant voter asks for
  * a long one. No promise is longer than promise_file.c has recorded, and each start keeps one of that length.

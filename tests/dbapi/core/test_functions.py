@@ -204,7 +204,7 @@ def test_programs_own_function_with_the_name_of_ours_is_not_ignored(connection, 
 def test_errors_about_the_functions_for_decimals_have_a_remedy(connection):
     with pytest.raises(dqlite_dbapi.OperationalError, match=r"schema cannot use.*round\(\)"):
         connection.execute("CREATE TABLE amounts (a CHECK (numeric_round(a, 2) = a))")
-    assert "upgrade all members" in advice("no such function: numeric_add")
+    assert "run members of dqlite-python" in advice("no such function: numeric_add")
 
 
 def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connection):

@@ -75,7 +75,7 @@ def test_a_difference_that_no_majority_decides_lasts_while_a_voter_is_away():
     before = CopyStatus("the copies differ", is_undecided=True, abstains=True)
     without_voter = Verification(1, tuple("ab"), {"c": "it is down"})
     assert conclude(without_voter, "a", {*"abc"}, before) == before
-    without_standby = Verification(1, tuple("abc"), {"s": "it runs an older version"})
+    without_standby = Verification(1, tuple("abc"), {"s": "it is a plain libdqlite member"})
     assert conclude(without_standby, "a", {*"abc"}, before) == CopyStatus(abstains=True)
 
 
