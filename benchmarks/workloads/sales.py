@@ -49,8 +49,7 @@ class Seller:
         # In autocommit, a pipeline is one transaction, and needs neither BEGIN nor COMMIT.
         self._has_pipeline = batches and database.is_postgres
         self._connection = database.driver.connect(database.url, autocommit=self._has_pipeline)
-        # The driver of an earlier release, as a baseline, sends the statements one by one.
-        self._has_batch = batches and hasattr(self._connection, "execute_batch")
+        self._has_batch = batches and not database.is_postgres
 
     def __call__(self) -> None:
         """Store a sale."""

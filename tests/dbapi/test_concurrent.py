@@ -1,4 +1,4 @@
-"""`begin="concurrent"`: who follows the option, what a conflict leaves, and older leaders."""
+"""`begin="concurrent"`: who follows the option, what a conflict leaves, and plain leaders."""
 
 from __future__ import annotations
 

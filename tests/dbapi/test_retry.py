@@ -37,10 +37,10 @@ def spoiled(connection, connect, proxy):
     return connect([proxy.address])
 
 
-@pytest.fixture(params=["older members", "forgotten receipts"])
+@pytest.fixture(params=["plain members", "forgotten receipts"])
 def only_tokens(request, monkeypatch):
     """No receipt tells the outcome of a COMMIT."""
-    if request.param == "older members":
+    if request.param == "plain members":
         request.getfixturevalue("no_receipts")
         return
     ask = receipts.ask
