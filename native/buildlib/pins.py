@@ -51,7 +51,8 @@ _SQLITE_OPTIONS = """
     MAX_DEFAULT_PAGE_SIZE=32768 MAX_SCHEMA_RETRY=25 MAX_VARIABLE_NUMBER=250000 SECURE_DELETE SOUNDEX
     STRICT_SUBTYPE THREADSAFE=1 USE_URI
 """
-#: The full source, from which native/libdqlite/sqlite.sh makes the folder `generated`.
+#: The full source, from which native/libdqlite/sqlite.sh makes the folder `generated`. That has
+#: corrected copies of three files.
 SQLITE = Pin(
     name="sqlite",
     version="3.53.4",
@@ -68,7 +69,8 @@ SQLITE = Pin(
     r"|tool/(lemon|lempar|mk(keywordhash|sourceid|opcode[ch]|sqlite3h|pragmatab|ctimec))\.(c|tcl)"
     r"|ext/(fts3|fts5|rtree)/(?!\w*test)\w+\.[chy]"
     r"|ext/(fts5/tool/mkfts5c\.tcl|misc/stmt\.c|session/\w+\.h)",
-    compiled=r"(src|generated|ext/fts3|ext/misc)/\w+\.c|ext/rtree/rtree\.c",
+    compiled=r"(?!src/(expr|where|wherecode)\.c)(src|generated|ext/fts3|ext/misc)/\w+\.c"
+    r"|ext/rtree/rtree\.c",
     includes=("generated", "src", "ext/fts3", "ext/rtree"),
     flags="-DNDEBUG -DSQLITE_CORE -DHAVE_FDATASYNC -DHAVE_GMTIME_R -DHAVE_LOCALTIME_R "
     + " ".join(f"-DSQLITE_{each}" for each in _SQLITE_OPTIONS.split()),

@@ -24,3 +24,16 @@ for script in tool/mkpragmatab tool/mkctimec $fts5; do
 done
 cp ../src/sqlite3ext.h .
 rm tcl lemon mkkeywordhash mksourceid fts5parse.c ../$fts5.tcl
+
+# Three files are compiled from corrected copies (tests/member/test_sqlite_features.py). No edit
+# harms a later SQLite, and 3.55.0 needs none of them.
+#
+# IN, and a search in an index, convert their operand to the other side's type. Give them a copy:
+# a grouped query goes on using the value, and would return the text '007' as the number 7.
+sed 's/^  rLhs = \(exprCodeVector(pParse, pLeft, &iDummy);\)$/  if( nVector==1 ) sqlite3ExprCode(pParse, pLeft, rLhs = ++pParse->nMem); else rLhs = \1/' \
+    ../src/expr.c >expr.c
+sed 's/^      if( nReg==1 ){$/      if( 0 ){/' ../src/wherecode.c >wherecode.c
+# Within an OR, the constant in a partial index's condition does not stand in for its column. If
+# the planner counts on that, the query fails with "internal query planner error".
+sed 's/^        if( pProbe->pPartIdxWhere ){$/        if( !(pWInfo->wctrlFlags \& WHERE_OR_SUBCLAUSE) \&\& pProbe->pPartIdxWhere ){/' \
+    ../src/where.c >where.c

@@ -49,8 +49,8 @@ FUNCTIONS = """
 
 
 @pytest.fixture
-def member(single):
-    with closing(connect(single.addresses, "features", autocommit=True)) as connection:
+def member(single, database):
+    with closing(connect(single.addresses, database, autocommit=True)) as connection:
         yield connection
 
 
@@ -86,3 +86,37 @@ def test_index_on_an_expression_changes_no_aggregate(member):
     tags = "json_group_array(json_extract(doc, '$.tags'))"
     lists = member.execute(f"SELECT {tags} FROM children INDEXED BY tags GROUP BY parent")
     assert lists.fetchall() == [('[["a"]]',)]
+
+
+@pytest.mark.parametrize(
+    "number", ["INTEGER", "INTEGER UNIQUE", "INTEGER PRIMARY KEY", "REAL UNIQUE"]
+)
+@pytest.mark.parametrize(
+    ("comparison", "value"),
+    [
+        ("EXISTS (SELECT 1 FROM shelves WHERE number = code)", "code"),
+        ("EXISTS (SELECT 1 FROM shelves WHERE number IS code)", "code"),
+        ("EXISTS (SELECT 1 FROM shelves WHERE number >= code)", "code"),
+        ("code IN (SELECT number FROM shelves)", "code"),
+        ("(code, 1) IN (SELECT number, 1 FROM shelves)", "code"),
+        ("max(code) IN (SELECT number FROM shelves)", "max(code)"),
+    ],
+)
+def test_comparison_with_a_number_leaves_a_grouped_text_as_it_is(member, number, value, comparison):
+    member.executescript(f"""
+        CREATE TABLE shelves (number {number}); INSERT INTO shelves VALUES (7);
+        CREATE TABLE scans (code TEXT); INSERT INTO scans VALUES ('007'), ('007');
+    """)
+    rows = member.execute(f"SELECT {comparison}, {value} FROM scans GROUP BY code")
+    assert rows.fetchall() == [(1, "007")]
+
+
+def test_partial_index_serves_one_side_of_an_or(member):
+    member.executescript("""
+        CREATE TABLE jobs (priority INTEGER, owner);
+        CREATE INDEX urgent ON jobs (owner) WHERE priority = 3;
+        INSERT INTO jobs VALUES (3, 'ada'), (1, 'ada'), (3, 'bob');
+    """)
+    condition = "owner = 'ada' AND priority = 3 AND priority > 2 OR rowid = 2"
+    rows = member.execute(f"SELECT priority, owner FROM jobs WHERE {condition}")
+    assert sorted(rows) == [(1, "ada"), (3, "ada")]
