@@ -33,9 +33,16 @@ network := $(if $(findstring --local,$(ARGS)),,ready-network)
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
+# $(call targets,CONDITION) lists the targets, and ends at the first heading for which awk's CONDITION holds.
+targets = awk -F ':.*\#\# ' '/^\#\#@ / { if ($(1)) exit; print gap substr($$0, 5); gap = "\n" } \
+	/^[a-z-]+:.*\#\# / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
+
 help:
-	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
-		/^[a-z-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
+	@$(call targets,gap)
+	@printf '\n`make help-all` also lists the targets for releases, trials and benchmarks.\n'
+
+help-all:
+	@$(call targets,0)
 
 ##@ Everyday work
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -42,8 +44,26 @@ def test_make_fails_on_macos_and_lists_the_alternatives(target: str, tmp_path: P
     assert not (tmp_path / "venv").exists()
 
 
-def test_help_opens_with_at_most_ten_targets() -> None:
+def test_help_lists_at_most_ten_targets_and_names_the_way_to_the_others() -> None:
     printed = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
-    everyday = re.findall(r"(?m)^  (\S+)", printed.partition("\n\n")[0])
+    everyday = re.findall(r"(?m)^  (\S+)", printed)
     assert {"demo", "test"} <= set(everyday)
     assert len(everyday) <= 10
+    assert "make help-all" in printed
+
+
+#: As pyenv's shims, it fails if the folder names a version that is not installed.
+SHIM = f'#!/bin/sh\n[ ! -e .python-version ] && exec "{sys.executable}" "$@"\n'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["python3", "python3.15"])
+def test_make_takes_another_python_than_that_of_the_version_file(command, tmp_path):
+    for name in ("cat", "find", "head", "id", "sed", "uname"):
+        (tmp_path / name).symlink_to(shutil.which(name))
+    (tmp_path / command).write_text(SHIM)
+    (tmp_path / command).chmod(0o755)
+    variables = {"PATH": str(tmp_path), "VENV": str(tmp_path / "venv"), "CC": "cc"}
+    bootstrap = ["/bin/sh", ".ci/bootstrap.sh", "environment"]
+    subprocess.run(bootstrap, cwd=ROOT, env=variables, check=True)
+    assert (tmp_path / "venv" / ".python").read_text() == f"{sys.executable}\n"
