@@ -10,11 +10,7 @@ import sys
 from pathlib import Path
 
 from dqlite_node.errors import ArchiveError
-
-try:
-    from dqlite_node.restore.restore import restore_file
-except ImportError:  # up to 0.6.0
-    from dqlite_node.archive.restore import restore_file
+from dqlite_node.restore.restore import restore_file
 
 
 def restore(moment: float) -> str | None:
