@@ -80,6 +80,7 @@ def _files() -> Iterator[Path]:
     yield from (page for page in (ROOT / "docs").rglob("*.md") if page.name != "code-map.md")
 
 
+@pytest.mark.slow
 def test_messages_and_manual_contain_no_banned_jargon() -> None:
     breaches = [
         f"{path.relative_to(ROOT)}: {advice}"
@@ -90,6 +91,7 @@ def test_messages_and_manual_contain_no_banned_jargon() -> None:
     assert not breaches, "\n".join(breaches)
 
 
+@pytest.mark.slow
 def test_messages_and_help_mention_no_repository_paths_or_internal_terms() -> None:
     breaches = [
         f"{path.relative_to(ROOT)}: {text}"

@@ -23,6 +23,7 @@ def violations(db):
     return check_invariants(lambda query: db.execute(query).fetchall())
 
 
+@pytest.mark.slow
 def test_invariants_hold_for_serial_transactions(db):
     work = Dependent(db, random.Random(1))
     for kind in KINDS * 20:

@@ -44,6 +44,8 @@ from tests.costs.jobs import (
 from tests.costs.limits import Cost, flat, linear
 from tests.costs.sites import Pair, Site
 
+pytestmark = pytest.mark.slow
+
 #: A busy machine can add to a count, as when a slow connect makes the driver try a second one.
 ATTEMPTS = 3
 

@@ -416,6 +416,7 @@ def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):
             db.commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begin", ["concurrent", "deferred"])
 def test_busy_error_from_key_ordering_suggests_ordered_keys_false(connect, other, begin):
     db = connect(begin="concurrent")

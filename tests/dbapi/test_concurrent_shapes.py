@@ -12,6 +12,8 @@ import pytest
 
 from dqlite_dbapi import BusySnapshot, Connection, connect
 
+pytestmark = pytest.mark.slow
+
 WRITERS, TRANSACTIONS, SHAPES, SHAPES_IN_CI = 8, 6, 200, 4
 SCHEMA = """
     CREATE TABLE line (id INTEGER PRIMARY KEY, user, n); CREATE INDEX by_user ON line (user);

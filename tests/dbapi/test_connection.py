@@ -128,6 +128,7 @@ def test_repr_shows_address_database_and_closed_state(single, database):
     assert repr(connection) != shown
 
 
+@pytest.mark.slow
 def test_connect_to_a_closed_port_fails_before_the_timeout(driver_connect):
     with reserve_port() as port:
         begun = time.monotonic()
@@ -136,6 +137,7 @@ def test_connect_to_a_closed_port_fails_before_the_timeout(driver_connect):
         assert time.monotonic() - begun < 30  # it has not waited for the time limit
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_driver_works_without_linux_only_features(single, database):
     """Such as Windows; asyncio there: test_loops.py."""
@@ -223,6 +225,7 @@ def test_a_deferred_constraint_leaves_the_transaction_open(connection):
     connection.commit()
 
 
+@pytest.mark.slow
 def test_a_second_writer_waits_for_the_busy_timeout(connect, connection, table):
     waiting = connect(busy_timeout=0.3)
     connection.execute("DELETE FROM t WHERE id = 1")
@@ -265,6 +268,7 @@ def test_timeouts_cut_the_wait_for_the_write_lock_short(connect, connection, tab
     assert time.monotonic() - begun < 30  # it has not waited for busy_timeout
 
 
+@pytest.mark.slow
 def test_expired_transaction_deadline_does_not_affect_a_later_script(connect, connection, table):
     other = connect(autocommit=True, transaction_timeout=60)
     other.execute("SELECT 1")

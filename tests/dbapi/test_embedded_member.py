@@ -135,6 +135,7 @@ def test_a_member_that_cannot_start_is_an_error_of_the_driver(driver_connect, da
 # -- start and stop
 
 
+@pytest.mark.slow
 def test_the_last_close_stops_the_member_and_a_copy_has_the_rows(driver_connect, data_dir):
     shop, other = driver_connect(url_in(data_dir)), driver_connect(url_in(data_dir, "other"))
     add(shop, 1)

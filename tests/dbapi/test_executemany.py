@@ -345,6 +345,7 @@ def test_executemany_works_with_slow_query_and_transaction_timeout(connect):
     assert connection.executemany("INSERT INTO m VALUES (?)", [(1,)] * 500).rowcount == 500
 
 
+@pytest.mark.slow
 def test_iterator_may_abandon_a_long_result_on_the_same_connection(single, database):
     def rows():
         for number in range(100, 104):

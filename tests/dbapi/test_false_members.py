@@ -119,6 +119,7 @@ def test_login_with_a_ca_also_verifies_the_certificate(driver_connect, context, 
     assert not received
 
 
+@pytest.mark.slow
 def test_login_is_retried_at_a_member_whose_users_may_be_outdated(
     driver_connect, context, monkeypatch
 ):

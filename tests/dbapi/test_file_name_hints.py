@@ -25,6 +25,7 @@ def closed_default(monkeypatch):
         yield
 
 
+@pytest.mark.slow
 def test_error_for_a_url_without_a_host_suggests_the_dir_option(
     driver_connect, closed_default, database
 ):

@@ -54,6 +54,7 @@ def test_import_loads_no_heavy_modules():
     assert not {"asyncio", "ssl", "sqlalchemy", "cffi"} & set(done.stdout.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wanted", "used"), [("c", "c"), ("python", "python"), ("", "c")])
 def test_the_accelerator_can_be_chosen(wanted, used):
     check = "import dqlite_dbapi; print(dqlite_dbapi.accelerator)"

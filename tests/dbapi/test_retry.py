@@ -161,6 +161,7 @@ def test_was_applied_in_a_lost_transaction_accepts_only_its_own_token(driver, sp
     assert driver.was_applied(spoiled, own) is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mishap", "was_applied"), [("answer", True), ("request", False)])
 def test_commit_unknown_during_an_outage_is_resolved_later_by_token(
     driver, connection, connect, proxy, mishap, was_applied
@@ -210,6 +211,7 @@ def test_commit_unknown_is_raised_without_exactly_once(driver, connection, conne
         left_by(connection)
 
 
+@pytest.mark.slow
 def test_a_cancel_during_commit_is_not_followed_by_another_attempt(
     driver, connection, spoiled, proxy
 ):

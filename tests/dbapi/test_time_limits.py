@@ -25,6 +25,7 @@ def test_a_wrong_timeout_is_refused(connection):
     assert connection.timeout == before
 
 
+@pytest.mark.slow
 def test_timeout_error_names_the_limit_that_expired(connect):
     connection = connect(transaction_timeout=0.2)
     connection.execute("BEGIN")

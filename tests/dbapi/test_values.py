@@ -82,6 +82,7 @@ def test_stored_values_round_trip(connection, row):
     assert found == row
 
 
+@pytest.mark.slow
 @MEMBER
 @given(st.datetimes(timezones=st.none() | st.just(UTC)), st.dates(), st.times(), st.booleans())
 def test_dates_and_booleans_round_trip(connect, moment, day, clock, flag):

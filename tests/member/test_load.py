@@ -60,6 +60,7 @@ def running_times(writers, of=entry):
     return {name for name in TIMES if after[name] != before[name]}
 
 
+@pytest.mark.slow
 def test_the_counters_agree_with_those_of_16_clients(writers):
     def work(number):
         client = writers.open()
@@ -110,6 +111,7 @@ def test_a_writer_that_gives_up_counts_as_busy_and_waits_no_more(writers):
     assert running_times(writers) == {"lock_held", "lock_idle", "lock_avoidable"}
 
 
+@pytest.mark.slow
 def test_a_writer_waits_only_once_for_its_busy_timeout(writers):
     writers.plain.execute("BEGIN IMMEDIATE")
     with closing(connect(writers.address, writers.database, busy_timeout=0.01)) as db:
@@ -120,6 +122,7 @@ def test_a_writer_waits_only_once_for_its_busy_timeout(writers):
         assert entry(writers)["counters"]["busy_errors"] - before["counters"]["busy_errors"] == 50
 
 
+@pytest.mark.slow
 def test_the_times_lie_between_those_that_the_client_sees(writers):
     before = entry(writers)["counters"]
     asked = time.monotonic()

@@ -217,6 +217,7 @@ def test_a_stored_number_is_read_back_or_refused(raw, chance):
             assert (found, type(found)) == (nearest(value), type(nearest(value)))
 
 
+@pytest.mark.slow
 def test_a_carried_number_is_stored_as_the_exact_one_would_be(raw, chance):
     numbers = [(random_number(chance), chance.choice([None, 0, 2, 18])) for _ in range(ROUNDS // 2)]
     for number, scale in [("0.124" + "9" * 20, 2), *numbers]:
@@ -310,6 +311,7 @@ def test_too_large_numbers_are_refused(raw):
     assert "too large" in str(outcome(raw, "numeric_store", INF, 10, 2))
 
 
+@pytest.mark.slow
 def test_no_value_harms_the_member(raw, chance):
     listed = raw.query("SELECT name, narg FROM pragma_function_list WHERE name GLOB 'numeric_*'")
     assert {name for name, _ in listed} == NUMERIC_FUNCTIONS
@@ -358,6 +360,7 @@ def test_the_member_announces_them(raw):
     assert is_announced(raw) is True
 
 
+@pytest.mark.slow
 def test_the_applications_function_of_such_a_name_goes_on_working():
     with (
         LocalCluster(1, functions=["numeric_add/-1=operator:mul"]) as cluster,

@@ -37,6 +37,7 @@ def test_one_off_statements_do_not_enlarge_the_statement_cache(raw):
     assert kept(raw)[0] == 64
 
 
+@pytest.mark.slow
 def test_statement_cache_holds_at_most_512_statements(raw):
     rotate(raw, 550, rounds=3)
     assert kept(raw)[0] == 512

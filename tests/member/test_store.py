@@ -10,7 +10,7 @@ import pytest
 
 from tests.fuzz.store import game
 
-pytestmark = pytest.mark.sanitizer
+pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 FILL = (
     "INSERT INTO t (k, b)"

@@ -57,6 +57,7 @@ def test_nuls_and_invalid_utf8_stay_as_they_are(raw, kind):
         assert fold_bytes(raw, data, kind) == expected
 
 
+@pytest.mark.slow
 def test_each_character_becomes_one_that_differs_only_in_case(raw):
     text = "".join(chr(n) for n in range(1, sys.maxunicode + 1) if not 0xD800 <= n < 0xE000)
     [(folded,)] = raw.query("SELECT unicode_fold(?)", text)

@@ -30,6 +30,8 @@ from tests.support.directories import (
 )
 from tests.support.hosts import is_process
 
+pytestmark = pytest.mark.slow
+
 CREATE, SELECT = "CREATE TABLE IF NOT EXISTS t (n)", "SELECT n FROM t"
 INSERT = "INSERT INTO t VALUES (1)"
 #: The garbage collector closes a socket, like a connection of `sqlite3`, in any order with others.
@@ -43,7 +45,6 @@ store = Store()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.versions
 @pytest.mark.parametrize("ending", ["db.execute('COMMIT')", LATE_COMMIT], ids=["early", "late"])
 def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending, monkeypatch):
@@ -55,7 +56,6 @@ def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending, monk
     assert sql_in(data_dir, SELECT) == [(1,)]
 
 
-@pytest.mark.slow
 def test_the_member_no_longer_listens_when_it_says_that_it_has_stopped(data_dir):
     """Its channels and its listener close in any order when the process ends."""
     ending = f"""
@@ -68,7 +68,6 @@ os._exit(0)
     assert script_in(data_dir, ending=ending).stdout == "None\n"
 
 
-@pytest.mark.slow
 @pytest.mark.versions
 @pytest.mark.parametrize("ending", ["close", "exit"])
 def test_a_script_shows_the_last_warning_of_its_member(data_dir, tmp_path, ending):
@@ -77,14 +76,12 @@ def test_a_script_shows_the_last_warning_of_its_member(data_dir, tmp_path, endin
     assert "has started" not in done.stderr
 
 
-@pytest.mark.slow
 def test_a_disabled_logger_shows_no_last_warning(data_dir, tmp_path):
     ending = "import logging; logging.getLogger('dqlite_node').disabled = True"
     done = script_in(data_dir, CREATE, ending=ending, archive=str(tmp_path / "no" / "ne"))
     assert "stops before" not in done.stderr
 
 
-@pytest.mark.slow
 def test_commits_of_a_killed_script_are_archived_and_its_log_stays_in_place(
     data_dir, tmp_path, eventually
 ):
@@ -97,7 +94,6 @@ def test_commits_of_a_killed_script_are_archived_and_its_log_stays_in_place(
     assert sql_in(tmp_path / "new", SELECT) == [(1,)]
 
 
-@pytest.mark.slow
 def test_exiting_script_leaves_the_member_running_for_other_processes(data_dir):
     with closing(connect(url_in(data_dir))) as db:
         db.execute(CREATE), db.execute(INSERT)
@@ -117,7 +113,6 @@ if not os.fork():
     assert script_in(data_dir, ending=daemon).stdout == "[(7,)]\n"
 
 
-@pytest.mark.slow
 def test_a_backup_that_is_moved_in_after_a_kill_stays_as_it_is(data_dir, tmp_path, eventually):
     sql_in(data_dir, CREATE, INSERT)
     saved = content_of(backup := shutil.copytree(data_dir, tmp_path / "backup"))
@@ -128,7 +123,6 @@ def test_a_backup_that_is_moved_in_after_a_kill_stays_as_it_is(data_dir, tmp_pat
     assert (len(sql_in(data_dir, SELECT)), len(sql_in(broken, SELECT))) == (1, 11)
 
 
-@pytest.mark.slow
 @pytest.mark.crashes
 def test_member_does_not_write_into_a_directory_swapped_in_for_its_own(
     data_dir, tmp_path, eventually
@@ -147,7 +141,6 @@ def test_member_does_not_write_into_a_directory_swapped_in_for_its_own(
     assert content_of(data_dir) == saved
 
 
-@pytest.mark.slow
 @pytest.mark.crashes
 def test_open_connection_refuses_a_replaced_directory(data_dir, tmp_path, eventually):
     with closing(connect(url_in(data_dir), autocommit=True)) as db:
@@ -165,7 +158,6 @@ def test_open_connection_refuses_a_replaced_directory(data_dir, tmp_path, eventu
         assert db.execute(SELECT).fetchall() == [(1,)]
 
 
-@pytest.mark.slow
 def test_no_restart_is_planned_for_a_removed_directory(data_dir, tmp_path, eventually):
     with closing(SharedMember(data_dir)) as member:
         member.start()
@@ -173,7 +165,6 @@ def test_no_restart_is_planned_for_a_removed_directory(data_dir, tmp_path, event
         eventually(lambda: member.status == "stopped")
 
 
-@pytest.mark.slow
 def test_member_survives_removal_of_the_symlink_that_started_it(data_dir, tmp_path):
     data_dir.mkdir()
     (link := tmp_path / "link").symlink_to(data_dir)
@@ -184,7 +175,6 @@ def test_member_survives_removal_of_the_symlink_that_started_it(data_dir, tmp_pa
         db.commit()
 
 
-@pytest.mark.slow
 def test_new_connections_follow_a_changed_symlink(data_dir):
     for name in ("blue", "green"):
         sql_in(data_dir / name, f"CREATE TABLE t AS SELECT '{name}' AS n")
@@ -198,7 +188,6 @@ def test_new_connections_follow_a_changed_symlink(data_dir):
         assert sql_in(link, SELECT) == [("green",)]
 
 
-@pytest.mark.slow
 def test_url_with_an_address_works_while_a_private_connection_is_open(
     data_dir, addresses, monkeypatch, caplog
 ):
@@ -305,7 +294,6 @@ class Twins:
         self.counts[ending] += 1
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("steps", [20, pytest.param(500, marks=pytest.mark.release)])
 @pytest.mark.parametrize("is_flat", [False, True], ids=["subfolder", "flat"])

@@ -115,6 +115,7 @@ def text_of(script):
         return file.read()
 
 
+@pytest.mark.slow
 def test_generated_revision_leaves_no_diff_for_any_column_type(migrations, db):
     migrations.configure("compare_server_default=True")
     migrations.use(models())
@@ -123,6 +124,7 @@ def test_generated_revision_leaves_no_diff_for_any_column_type(migrations, db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
+@pytest.mark.slow
 def test_generated_revision_for_many_type_changes_keeps_rows_and_leaves_no_diff(migrations, db):
     migrations.configure("compare_server_default=True")
     migrations.use(models())
@@ -147,6 +149,7 @@ def test_generated_revision_for_many_type_changes_keeps_rows_and_leaves_no_diff(
     command.upgrade(migrations.config, "head")
 
 
+@pytest.mark.slow
 def test_unnamed_constraints_can_be_added_changed_and_dropped(migrations, db):
     def use(*more, unique=False):
         metadata = sa.MetaData()
@@ -171,6 +174,7 @@ def test_unnamed_constraints_can_be_added_changed_and_dropped(migrations, db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parents", ["p", "pq"])
 def test_a_drop_of_unnamed_keys_runs_on_plain_sqlite(migrations, tmp_path, parents):
     keys = (sa.ForeignKey(f"{name}.id") for name in parents)
@@ -185,6 +189,7 @@ def test_a_drop_of_unnamed_keys_runs_on_plain_sqlite(migrations, tmp_path, paren
         command.downgrade(migrations.config, "-1")
 
 
+@pytest.mark.slow
 def test_alembic_check_detects_a_changed_column_type(migrations):
     migrations.use(models())
     change(migrations)
@@ -206,6 +211,7 @@ def test_type_change_of_a_non_autoincrement_key_is_detected(migrations):
         command.check(migrations.config)
 
 
+@pytest.mark.slow
 def test_primary_key_that_is_also_a_foreign_key_can_be_widened_to_bigint(migrations):
     for kind in (sa.Integer, sa.BigInteger):
         metadata = notes()
@@ -258,6 +264,7 @@ def notes(*more, body=sa.Text):
     return metadata
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argument", ["render_as_batch=False", "**config.attributes['options']"])
 def test_render_as_batch_is_respected(migrations, argument):
     migrations.config.attributes["options"] = {"render_as_batch": False}
@@ -282,6 +289,7 @@ def test_virtual_tables_are_left_alone(migrations, db):
     command.check(migrations.config)
 
 
+@pytest.mark.slow
 def test_autogenerate_ignores_sqlite_vec_tables(url_for):
     with LocalCluster(1, extensions=[sqlite_vec.loadable_path()]) as member:
         engine = sa.create_engine(url_for(member.addresses), poolclass=sa.NullPool)
@@ -295,6 +303,7 @@ def test_autogenerate_ignores_sqlite_vec_tables(url_for):
     assert sorted(table.name for _, table in found) == ["obsolete", "ä_info"]
 
 
+@pytest.mark.slow
 def test_generated_revision_runs_as_an_offline_script(migrations, db):
     migrations.use(notes(sa.Column("old", sa.Text, index=True), sa.Column("n", sa.Integer)))
     first = change(migrations)
@@ -315,6 +324,7 @@ def test_generated_revision_runs_as_an_offline_script(migrations, db):
     command.downgrade(migrations.config, "base")
 
 
+@pytest.mark.slow
 def test_two_keys_of_one_column_get_two_names(migrations, db):
     def use(*parents):
         migrations.use(notes(sa.Column("up", *(sa.ForeignKey(f"{name}.id") for name in parents))))

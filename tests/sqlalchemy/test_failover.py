@@ -53,6 +53,7 @@ def stored(engine):
         return connection.scalars(sa.select(ITEMS.c.id).order_by(ITEMS.c.id)).all()
 
 
+@pytest.mark.slow
 def test_leader_loss_discards_the_open_transaction_and_invalidates_the_connection(
     make_items, kill_leader
 ):

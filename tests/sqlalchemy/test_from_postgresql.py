@@ -79,6 +79,7 @@ def columns(with_defaults=True):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["create_table", "add_column", "alter_column"])
 def test_defaults_keep_their_meaning(connection, op, caplog, way):
     first = [] if way == "add_column" else columns(way == "create_table")

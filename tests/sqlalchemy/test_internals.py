@@ -63,6 +63,7 @@ from alembic.util import CommandError
     assert set(foreign_names(ast.parse(code))) == {"_a", "_b", "_c", "_d", "_e", "f"}
 
 
+@pytest.mark.slow
 def test_only_the_internals_module_uses_private_sqlalchemy_or_alembic_names():
     found = {file.name: list(foreign_names(ast.parse(file.read_text()))) for file in FILES}
     assert {file: names for file, names in found.items() if names} == {}

@@ -81,6 +81,7 @@ def test_orm_creates_reads_updates_and_deletes_related_objects(session):
     assert session.scalar(sa.select(sa.func.count(Book.id))) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Author, Ticket])
 def test_bulk_add_assigns_each_object_its_stored_primary_key(session, kind):
     rows = [kind(name=f"row {number}") for number in range(300)]

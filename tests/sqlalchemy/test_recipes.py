@@ -83,6 +83,7 @@ def test_run_transaction_stores_its_token_with_a_custom_begin_listener(make_engi
         assert (tokens, connection.scalar(sa.select(table.c.a))) == (1, 1)
 
 
+@pytest.mark.slow
 def test_listener_for_sqlite_vec_works_if_the_members_have_it(create, url_for, scheme, single):
     def load(raw, _record):
         raw.enable_load_extension(True)

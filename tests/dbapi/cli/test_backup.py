@@ -154,6 +154,7 @@ def test_an_unknown_database_is_an_error(run, url, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_restore_resumes_after_ctrl_c(run, other, tmp_path):
     path = tmp_path / "many.db"

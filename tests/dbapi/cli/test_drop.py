@@ -60,6 +60,7 @@ def test_dropping_a_missing_database_fails_without_if_exists(run, url, database)
     assert run("drop-database", url, database, "--yes", "--if-exists").exit_code == 0
 
 
+@pytest.mark.slow
 def test_the_history_shows_the_removal(run, books, database):
     run("drop-database", books, database, "--yes")
     lines = run("history", books, "--most", 1).stdout.splitlines()

@@ -6,6 +6,7 @@ import json
 import logging
 
 import click
+import pytest
 
 import dqlite_node
 import sqlalchemy_dqlite
@@ -36,6 +37,7 @@ def test_all_packages_have_the_same_version():
     assert dqlite_node.__version__ == sqlalchemy_dqlite.__version__ == __version__
 
 
+@pytest.mark.slow
 def test_a_member_logs_its_release_when_it_starts(caplog):
     caplog.set_level(logging.INFO, "dqlite_node")
     with LocalCluster(1) as cluster:

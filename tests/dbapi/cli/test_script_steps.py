@@ -58,6 +58,7 @@ def script(special, seed, *, has_begin):
     return SCHEMA + ";\n".join(["BEGIN", *lines, "COMMIT"] if has_begin else lines) + ";\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "has_begin"),
     [("sql", False), ("sql -v", True), ("sql --transaction", False), ("shell", True)],

@@ -228,6 +228,7 @@ def test_script_encoding_is_utf8_or_comes_from_the_flag(run, url):
     assert "--encoding" in run("sql", url, text=script.encode("cp1252")).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
 def test_redirected_output_is_always_utf8(url, encoding):
     command = [sys.executable, "-m", "dqlite_dbapi", "sql", url, "SELECT 'Győr'", "--format", "csv"]

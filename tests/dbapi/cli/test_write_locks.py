@@ -61,6 +61,7 @@ def test_shell_shows_and_terminates_the_lock_holder(run, url, lock):
     assert WRITE in done.stdout
 
 
+@pytest.mark.slow
 def test_the_page_shows_a_running_statement_without_its_values(url):
     endless = (
         "WITH RECURSIVE n (i) AS (SELECT 'hush' UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
@@ -78,6 +79,7 @@ def test_the_page_shows_a_running_statement_without_its_values(url):
             wait_until(lambda: db.cancel() or running.done())
 
 
+@pytest.mark.slow
 def test_status_page_shows_and_terminates_the_lock_holder(url, lock):
     with served(url, "--allow-cancel") as site:
         wait_until(lambda: lock.address in ask(site, "/")[2])

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import product
 
+import pytest
+
 from dqlite_dbapi.core.begin_policy import BeginPolicy
 from dqlite_dbapi.options import BEGIN_MODES, parse
 
@@ -43,6 +45,7 @@ def test_equal_attributes_mean_equal_behaviour():
             assert (policy.isolation_level is None) == (not policy.kinds)
 
 
+@pytest.mark.slow
 def test_restoring_an_attribute_restores_both_attributes():
     for options in AT_CONNECT:
         for policy, (name, value) in product(reachable(options), ASSIGNMENTS):

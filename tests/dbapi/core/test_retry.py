@@ -76,6 +76,7 @@ SCHEDULES = st.tuples(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(SCHEDULES)
 def test_any_fault_schedule_applies_once_or_reports_the_outcome(schedule):

@@ -210,6 +210,7 @@ def test_another_error_does_not_hide_the_termination(
     assert len(runs) == 1
 
 
+@pytest.mark.slow
 def test_lookup_of_the_disconnect_reason_obeys_the_transaction_timeout(connect, proxy, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.commit_outcome._REASON_TIMEOUT", 3600)
     monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.MAX_SEARCH_TIME", 3600)

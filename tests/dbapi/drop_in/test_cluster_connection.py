@@ -114,6 +114,7 @@ def test_errors_have_the_names_of_sqlite3(connection, open_one):
     assert str(caught.value) == "database is locked"
 
 
+@pytest.mark.slow
 def test_read_errors_have_the_class_names_of_sqlite3(url):
     with (
         closing(sqlite3.connect(f"{url}?timeout=0.5")) as connection,
@@ -228,6 +229,7 @@ def test_overriding_a_built_in_function_is_refused(connection):
         connection.create_function("lower", 1, str.lower)
 
 
+@pytest.mark.slow
 def test_load_extension_accepts_only_extensions_that_members_have(url):
     path = sqlite_vec.loadable_path()
     with closing(ClusterConnection(url)) as connection:
@@ -342,6 +344,7 @@ def test_an_unknown_commit_keeps_its_attributes_and_advice(single, database, tmp
                 assert not error.is_retryable
 
 
+@pytest.mark.slow
 def test_attributes_behave_as_on_a_file(linked, tmp_path):
     def observe(connection, steps):
         with closing(connection):

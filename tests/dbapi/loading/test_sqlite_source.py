@@ -278,6 +278,7 @@ def test_error_for_an_unreadable_script_names_the_cause(target, tmp_path, data, 
     assert named in f"{caught.value.message} {caught.value.hint}"
 
 
+@pytest.mark.slow
 def test_one_statement_with_all_rows_takes_little_memory(tmp_path):
     rows = ",".join(f"({n},'name {n}')" for n in range(100_000))
     script = f"CREATE TABLE t (a, b); INSERT INTO t VALUES {rows};"

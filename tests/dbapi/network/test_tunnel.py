@@ -109,6 +109,7 @@ def test_tls_data_arrives_intact_for_any_split_and_buffer_size(seed, run, truste
         assert run(server, read()) == plain
 
 
+@pytest.mark.slow
 def test_a_large_request_is_not_copied(run, trusted):
     request = random.Random(0).randbytes(16 << 20)
 

@@ -116,6 +116,7 @@ def test_a_connection_that_comes_while_a_wait_is_given_up_is_not_lost():
     assert ledger.check_out(1) is lent
 
 
+@pytest.mark.slow
 def test_garbage_collected_checkout_frees_its_slot():
     noticed = []
     ledger = PoolState(Limits(1, 1), lambda: 0.0, lambda: noticed.append(True))

@@ -57,6 +57,7 @@ def test_workers_open_connections_at_the_same_time(pool_of, capabilities):
     assert pool.get_stats()["connections_num"] == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_awaited", [False, True])
 def test_reconnect_failed_is_called_once_for_an_outage(new_pool, proxy, capabilities, is_awaited):
     calls = []

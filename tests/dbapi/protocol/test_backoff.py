@@ -8,6 +8,7 @@ from dqlite_dbapi import Busy, ConnectionLost, NoLeader, NotLeader, Timeout
 from dqlite_dbapi.protocol.backoff import Losses
 
 
+@pytest.mark.slow
 def test_jitter_leaves_the_global_random_state_unchanged(driver_open):
     """Pauses are spread by chance: here those of a search in which nobody answers."""
     before = random.getstate()

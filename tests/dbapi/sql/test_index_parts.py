@@ -54,6 +54,7 @@ def spellings(rng, depth):
     return f"({form.format(*full)})", rng.choice(["({})", "{}"]).format(form.format(*some))
 
 
+@pytest.mark.slow
 def test_only_needless_parentheses_are_ignored():
     rng = random.Random(1)
     equal = 0

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from dqlite_dbapi.sql.internal_tables import OWN_TABLES, PROGRESS_TABLES
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -21,6 +23,7 @@ def test_migrations_page_lists_all_internal_tables():
     assert set(re.findall(r"`(\w+)`", text)) >= OWN_TABLES
 
 
+@pytest.mark.slow
 def test_internal_table_names_are_defined_in_only_one_module():
     """Docstrings and comments may: they write a name between backticks."""
     spelled = re.compile(rf"(?<![`\w])({'|'.join(OWN_TABLES)})\b")

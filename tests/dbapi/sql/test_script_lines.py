@@ -24,6 +24,7 @@ PARTS = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(st.lists(st.sampled_from(PARTS), max_size=30))
 def test_scanning_by_line_gives_the_same_statements_as_the_whole_script(parts):

@@ -87,6 +87,7 @@ def test_silent_peer_times_out(function):
         function(ours.fileno(), b"question")
 
 
+@pytest.mark.slow
 def test_callback_can_abort_a_long_wait():
     def look(turn):
         raise Woken

@@ -21,6 +21,7 @@ def message(kind, body):
     return struct.pack("<IBBH", len(body) // 8, kind, 0, 0) + body
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 40), min_size=1, max_size=8), st.data())
 def test_any_split_gives_the_same_frames(sizes, data):
     expected = [Frame(number, 0, bytes([number]) * size * 8) for number, size in enumerate(sizes)]

@@ -185,6 +185,7 @@ VALUES = (
 )
 
 
+@pytest.mark.slow
 @given(st.lists(VALUES, max_size=300), st.booleans())
 def test_encoded_length_is_a_multiple_of_eight(values, wide):
     if len(values) <= 255 or wide:

@@ -50,6 +50,7 @@ def outcome(encode, *arguments):
         return type(error)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.lists(VALUES, max_size=80), st.booleans(), st.sampled_from([b"", HEAD, HEAD * 3]))
 def test_c_and_python_encoders_agree(values, wide, head):
@@ -153,5 +154,6 @@ def everything():
             _rows.decode(damaged, 0, 2, found)
 
 
+@pytest.mark.slow
 def test_encoding_leaks_no_memory():
     assert growth(everything, first=50, then=150) < 10_000

@@ -103,6 +103,7 @@ def test_unexpected_types_are_violations(kind):
 MESSAGES = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.binary(min_size=1, max_size=20).filter(lambda name: 0 not in name), max_size=5),
     st.lists(st.integers(-(2**63), 2**63 - 1), max_size=6),

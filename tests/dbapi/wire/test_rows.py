@@ -70,6 +70,7 @@ def tables(draw):
     return [shape for shape in shapes for _ in range(draw(st.integers(1, 3)))]
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(tables(), st.booleans(), st.integers(0, 3))
 def test_round_trip_and_both_decoders_agree(rows, more, prefix):
@@ -84,6 +85,7 @@ def test_round_trip_and_both_decoders_agree(rows, more, prefix):
         assert typed == [(*row, head) for row, head in zip(found, heads, strict=True)]
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(tables(), st.data())
 def test_c_and_python_decoders_agree_on_damaged_rows(rows, data):
@@ -111,6 +113,7 @@ def answer(rows, columns, marker=DONE, kind=7):
 ANSWERS = {"c": _rows.decode_answer, "python": pyrows.decode_answer}
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(tables())
 def test_only_a_complete_answer_is_decoded_in_one_call(rows):
@@ -126,6 +129,7 @@ def test_only_a_complete_answer_is_decoded_in_one_call(rows):
         assert decode_answer(answer(rows, columns, kind=0)) is None
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(tables(), st.data())
 def test_c_and_python_decoders_agree_on_damaged_answers(rows, data):
@@ -138,6 +142,7 @@ def test_c_and_python_decoders_agree_on_damaged_answers(rows, data):
     assert found[0] == found[1]
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(tables(), st.lists(st.integers(0, 3), max_size=6), st.booleans(), st.data())
 def test_c_and_python_decoders_agree_on_partial_chunk_streams(rows, sizes, is_typed, data):

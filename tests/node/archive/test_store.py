@@ -13,6 +13,7 @@ from dqlite_node.errors import ArchiveError, BadSector
 from tests.support.syncs import syncs
 
 
+@pytest.mark.slow
 def test_exactly_one_concurrent_create_of_an_object_succeeds(tmp_path):
     """One of the contents is there as a whole, also if the members have the same process id."""
     contents = [bytes([number]) * 100_000 for number in range(4)]

@@ -21,6 +21,8 @@ from dqlite_node.restore import commit_states
 from dqlite_node.undo import apply
 from tests.support.logins import OLD
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE TABLE item (id INTEGER PRIMARY KEY, name TEXT);
 CREATE TABLE log (line);

@@ -19,6 +19,8 @@ from dqlite_node.cli import undo
 from dqlite_node.restore import commit_states
 from tests.support.reader import blocks
 
+pytestmark = pytest.mark.slow
+
 CHANGELOG = Path(__file__).resolve().parents[3] / "CHANGELOG.md"
 PRODUCTS = """
 CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT UNIQUE, price DEFAULT 5, sold DEFAULT 0);

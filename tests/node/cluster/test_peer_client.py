@@ -20,6 +20,8 @@ from dqlite_node.process.stub_file_server import StubFiles
 from dqlite_node.process.stub_server import StubServer
 from dqlite_node.settings import Settings
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "o" * 32, "n" * 32
 
 
@@ -163,7 +165,6 @@ def test_identity_check_does_not_overwrite_a_newer_member_list(peer, listing, mo
     assert known.members == listed
 
 
-@pytest.mark.slow
 def test_peer_client_follows_a_rotated_secret(make_node, listing, tmp_path):
     """A peer that knows only the old one is no longer believed."""
     own, theirs = tmp_path / "own", tmp_path / "theirs"

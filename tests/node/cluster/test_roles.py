@@ -85,12 +85,14 @@ def has_quorum(state):
     return sum(votes) > len(votes) / 2
 
 
+@pytest.mark.slow
 @given(clusters(), targets)
 def test_role_assignment_converges_in_a_bounded_number_of_changes(state, targets):
     assert next_change(settle(state, targets), targets) is None
     assert len(changes(state, targets)) <= 4 * len(state)
 
 
+@pytest.mark.slow
 @given(clusters(), targets)
 def test_no_role_change_loses_the_quorum_or_demotes_the_leader(state, targets):
     had_quorum = has_quorum(state)
@@ -149,6 +151,7 @@ def test_surplus_votes_are_taken_from_silent_members_first():
     assert changes(state, Targets()) == [Assignment(3, STANDBY), Assignment(2, STANDBY)]
 
 
+@pytest.mark.slow
 @given(clusters(), targets)
 def test_voter_and_standby_targets_are_reached_where_possible(state, targets):
     if not has_quorum(state):
@@ -169,6 +172,7 @@ def test_voter_and_standby_targets_are_reached_where_possible(state, targets):
     )
 
 
+@pytest.mark.slow
 @given(clusters(), targets)
 def test_votes_are_spread_over_failure_domains(state, targets):
     if not has_quorum(state):

@@ -18,6 +18,8 @@ from dqlite_dbapi import Error, OperationalError, connect
 from dqlite_node import App, NodeError, NodeStartError
 from tests.support.logins import OLD
 
+pytestmark = pytest.mark.slow
+
 REMEDIES = r"has no secret.*DQLITE_SECRET_FILE.*insecure \(--insecure, DQLITE_INSECURE=1\)"
 
 

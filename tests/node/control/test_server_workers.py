@@ -9,6 +9,8 @@ import pytest
 
 from dqlite_node import App, channel
 
+pytestmark = pytest.mark.slow
+
 #: The kernel closes an exiting member's descriptors one by one. This stub widens that gap.
 SLOW_EXIT = """
 import socket, sys, time

@@ -16,6 +16,8 @@ import dqlite_node
 from dqlite_node import App
 from dqlite_node.cli.restore import restore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("module", ["dqlite_node.process.child", "dqlite_node.app"])
 def test_start_imports_neither_the_archive_nor_the_command_line(module):

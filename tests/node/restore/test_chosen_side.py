@@ -62,6 +62,7 @@ def take_over(archive, member=2):
     close_branches(archive, 1)
 
 
+@pytest.mark.slow
 def test_restore_follows_the_most_recently_chosen_branch_at_once(archive, folder):
     with pytest.raises(Forked):
         commits(folder)
@@ -77,6 +78,7 @@ def test_restore_follows_the_most_recently_chosen_branch_at_once(archive, folder
         assert archive.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("member", [2, 7], ids=["same id", "new id"])
 def test_each_branch_still_restores_its_own_commits_after_the_takeover(archive, folder, member):
     assign(archive, 2, "branch-1")

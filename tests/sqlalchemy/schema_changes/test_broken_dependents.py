@@ -106,6 +106,7 @@ def test_already_broken_dropped_or_repaired_views_are_not_reported(connection):
         dependents.check()
 
 
+@pytest.mark.slow
 def test_only_dependents_of_a_changed_table_are_rechecked(connection):
     for number in range(200):
         connection.execute(f"CREATE VIEW v{number} AS SELECT x FROM other")

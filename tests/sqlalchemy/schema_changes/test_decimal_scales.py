@@ -137,6 +137,7 @@ class History:
             assert d == float((b / 4).quantize(unit["d"], ROUND_HALF_UP))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(EXAMPLES))
 def test_rounding_follows_a_random_history(site, seed):
     history = History(seed)

@@ -89,6 +89,7 @@ def differences(connection, metadata):
     return [each[0] for each in compare_metadata(MigrationContext.configure(connection), metadata)]
 
 
+@pytest.mark.slow
 def test_each_change_reaches_the_database_and_is_undone(migrations, db, scheme):
     first, second = models(*INDEXES[:-1]), models(*INDEXES[1:])
     change(migrations, first)
@@ -102,6 +103,7 @@ def test_each_change_reaches_the_database_and_is_undone(migrations, db, scheme):
     assert stored(db) == declared(db, first)
 
 
+@pytest.mark.slow
 def test_index_that_left_the_models_is_dropped_unless_a_file_keeps_it(migrations, db, scheme):
     change(migrations, models(*INDEXES[:2]))
     before = stored(db)
@@ -151,6 +153,7 @@ def test_index_for_another_database_is_left_out(db):
         assert differences(connection, metadata) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["dqlite"])
 @pytest.mark.parametrize("names", [["postgresql_where"], ["postgresql_where", "dqlite_where"]])
 def test_unique_index_on_all_rows_gets_the_condition_of_its_model(migrations, db, names):
@@ -181,6 +184,7 @@ def test_index_that_cannot_be_compiled_is_named_unless_it_is_left_out(db, is_sto
         assert not compare_metadata(MigrationContext.configure(connection, opts=options), metadata)
 
 
+@pytest.mark.slow
 def test_index_that_is_dropped_with_its_column_returns_in_the_downgrade(migrations, db):
     change(migrations, models(INDEXES[1]))
     before = stored(db)

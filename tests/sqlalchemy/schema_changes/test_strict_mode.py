@@ -86,6 +86,7 @@ def test_lossless_revision_matches_sqlite_and_logs_a_warning(site, on_sqlite, wa
     assert site.rows(ROWS) == on_sqlite(HARMLESS[warning])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HARMFUL)
 def test_lossy_revision_is_refused_unless_strict_migrations_is_false(
     site, on_sqlite, name, make_engine

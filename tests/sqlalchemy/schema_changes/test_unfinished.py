@@ -142,6 +142,7 @@ def test_renamed_column_or_table_is_still_checked(site, rename, name):
         run(site.engine, TO_ENUM, rename)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
 @pytest.mark.parametrize(
     "step",

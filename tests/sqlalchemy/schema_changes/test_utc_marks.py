@@ -132,6 +132,7 @@ def random_change(chance, columns, name):
     return lambda batch: batch.add_column(sa.Column(name, kind, unique=form == 3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_histories_keep_the_marks_and_the_counter(site, seed):
     chance, columns = random.Random(seed), {"at": True, "s": False}

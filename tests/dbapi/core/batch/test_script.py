@@ -104,6 +104,7 @@ PIECES = [
 ]
 
 
+@pytest.mark.slow
 def test_a_script_is_cut_where_the_tokenizer_finds_the_end():
     chance = random.Random(1)
     for _ in range(5000):

@@ -494,6 +494,7 @@ def test_rows_before_a_broken_deferred_key_are_committed(connect, is_script):
     assert connection.total_changes == before + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize("sql", ["REPLACE INTO product VALUES (2, 'new')", "DROP TABLE review"])
 def test_each_added_request_is_retried_in_a_new_session(connect, monkeypatch, sql, autocommit):
@@ -516,6 +517,7 @@ def test_each_added_request_is_retried_in_a_new_session(connect, monkeypatch, sq
     assert len(seen) >= 4
 
 
+@pytest.mark.slow
 def test_a_replace_is_refused_exactly_if_it_changes_children_in_sqlite(connection):
     schema = """
         CREATE TABLE p (id INTEGER PRIMARY KEY, u UNIQUE ON CONFLICT REPLACE);

@@ -13,6 +13,8 @@ from dqlite_node import LocalCluster
 from dqlite_node.data.directory.file_names import HISTORY
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader, RemoteFiles
 
+pytestmark = pytest.mark.slow
+
 
 def test_remote_file_created_between_two_requests_is_not_read_as_empty():
     """It was taken for an empty one, when a member wrote its first mark during a restore."""
