@@ -29,17 +29,17 @@ from tests.support.forgery import (
     restart_forged,
     restored_payment,
 )
-from tests.support.launchers import running_first, with_constants
+from tests.support.launchers import running_first
 from tests.support.leaders import wait_for_tokens, wait_until_level
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-#: Members compare no copies while a file exists.
+#: A member compares no copies while its directory has the file `hold`.
 HOLD_COMPARISON = """
-import os
 from dqlite_node.cluster.replica.verifier import Verifier
-Verifier._step = lambda self, real=Verifier._step: 0.05 if os.path.exists({!r}) else real(self)
+step = Verifier._step
+Verifier._step = lambda self: 0.05 if (self._directory / "hold").exists() else step(self)
 """
 
 
@@ -118,13 +118,14 @@ def test_backup_from_a_copy_that_differs_is_refused_unless_it_is_asked_for(caplo
 
 def test_leader_with_a_suspect_copy_is_not_the_backup_source(tmp_path):
     """It can win an election, and lead until it has handed over. Here it never does."""
-    launcher = with_constants({"cluster.replica.verifier.MAX_REFUSAL": 0})
+    serving = "from dqlite_node.cluster.replica import verifier; verifier.MAX_REFUSAL = 0"
     with (
-        LocalCluster(2, launcher=launcher, **OPTIONS) as cluster,
+        LocalCluster(2, launcher=running_first(HOLD_COMPARISON + serving), **OPTIONS) as cluster,
         Client(cluster.addresses, timeout=60) as client,
     ):
+        sound, forged = cluster.members
+        (sound.data_dir / "hold").touch()  # once it knows of the dispute, it gives no backup either
         fill(cluster.addresses, cluster.members)
-        forged = cluster.members[1]
         restart_forged(forged)
         wait_until(lambda: client.profile(forged.address).is_suspect, 60)
         if client.leader() != forged.address:
@@ -147,23 +148,24 @@ def test_backup_waits_until_restarted_members_have_compared_their_copies(
     way, monkeypatch, tmp_path
 ):
     """After a power cut, the member with the wrong copy can win the election."""
-    hold, answers = tmp_path / "hold", []
+    answers = []
 
     def read_and_count(session, real=profile.read):
         answers.append((yield from real(session)))
         if len(answers) > 5:  # more than it takes to choose a source
-            hold.unlink(missing_ok=True)
+            for member in cluster.members:
+                (member.data_dir / "hold").unlink(missing_ok=True)
         return answers[-1]
 
-    launcher = running_first(HOLD_COMPARISON.format(str(hold)))
+    launcher = running_first(HOLD_COMPARISON)
     with LocalCluster(3, launcher=launcher, network_latency_ms=200, **OPTIONS) as cluster:
         fill(cluster.addresses, cluster.members)
         for member in cluster.members:
             member.kill()
         forged = cluster.members[0]
         forge(forged.data_dir, RIGHT, WRONG)
-        hold.touch()
         for member in cluster.members:
+            (member.data_dir / "hold").touch()
             member.start()
         with Client(cluster.addresses, timeout=60) as client:
             if client.leader() != forged.address:
