@@ -22,12 +22,15 @@ from dqlite_node import LocalCluster
 from tests.support import ports
 from tests.support.certificates import Certificates
 from tests.support.crashes import crashes
+from tests.support.fork_server import ForkServers
 from tests.support.interposer import Interposer
 from tests.support.privileges import has_privileges
 
 STDERR = pytest.StashKey[int]()  # not captured
+FORK_SERVERS = ForkServers()
 
 ports.use_for_members()
+FORK_SERVERS.install()
 os.environ.pop("DQLITE_TEST_URL", None)  # these tests are about the members of this checkout
 os.environ.pop("DQLITE_INSECURE", None)
 
@@ -48,6 +51,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[STDERR] = os.dup(sys.stderr.fileno())
 
 
+def pytest_unconfigure() -> None:
+    """End the fork servers."""
+    FORK_SERVERS.close()
+
+
 def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, which stops all threads to walk them."""
     gc.collect()
@@ -55,7 +63,11 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skip a test with the mark `root` if privileges are missing; with REQUIRE_ROOT=1, fail it."""
+    """Choose how members start, and skip a test with the mark `root` if privileges are missing.
+
+    With REQUIRE_ROOT=1, that test fails instead.
+    """
+    FORK_SERVERS.is_used = not any(map(item.get_closest_marker, ("spawn", "release")))
     if item.get_closest_marker("root") and not has_privileges():
         reason = "needs root with CAP_SYS_ADMIN and CAP_NET_ADMIN"
         if os.environ.get("REQUIRE_ROOT"):

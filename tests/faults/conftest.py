@@ -11,6 +11,7 @@ from tests.support.crashes import GAVE_UP, crashes
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Leave the tests of this folder to a release, unless the mark `slow` gives them to CI."""
+    item.add_marker(pytest.mark.spawn)
     if not item.get_closest_marker("slow"):
         item.add_marker(pytest.mark.release)
 

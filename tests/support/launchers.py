@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 
 from dqlite_dbapi import __version__
 from tests.releases.builds import Release, packages
@@ -15,6 +16,7 @@ exec(sys.argv[1], {})
 program, sys.argv[1:] = sys.argv[4], sys.argv[5:]
 exec(program)
 """
+_ONLY_CONSTANTS = "# This code only sets constants."
 
 
 def running_first(code: str) -> tuple[str, ...]:
@@ -28,7 +30,17 @@ def with_constants(constants: dict[str, float], release: Release | None = None) 
     for path, value in constants.items():
         module, _, name = f"dqlite_node.{path}".rpartition(".")
         lines += [f"from {module} import {name}", f"import {module} as it", f"it.{name} = {value}"]
-    return running_first("\n".join(lines))
+    return running_first("\n".join([_ONLY_CONSTANTS, *lines]))
+
+
+def constants_of(launcher: Sequence[str]) -> str | None:
+    """Return the code of a launcher of `with_constants`; "" without a launcher, else None."""
+    if not launcher:
+        return ""
+    code = launcher[-1]
+    return (
+        code if code.startswith(_ONLY_CONSTANTS) and (*launcher,) == running_first(code) else None
+    )
 
 
 def of_release(release: Release) -> tuple[str, ...]:

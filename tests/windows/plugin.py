@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 from types import ModuleType
+from unittest.mock import Mock
 
 import dqlite_node
 from dqlite_node import pytest_plugin
@@ -29,6 +30,7 @@ def _listener(backlog: int = 128) -> socket.socket:
 dqlite_node.LocalCluster = Remote(0)
 pytest_plugin._why_no_members = lambda: None
 _replace("dqlite_node.local_cluster", LocalCluster=Remote(0), reserve_port=_reserve_port)
+_replace("tests.support.fork_server", ForkServers=Mock)
 _replace(
     "tests.support.ports",
     reserve_port=_reserve_port,

@@ -22,7 +22,7 @@ from dqlite_node import LocalCluster, NodeCrashed, NodeStartError
 from tests.support.hosts import is_process
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.spawn]
 
 OWNER = """
 import sys, time

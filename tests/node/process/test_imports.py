@@ -16,7 +16,7 @@ import dqlite_node
 from dqlite_node import App
 from dqlite_node.cli.restore import restore
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.spawn]
 
 
 @pytest.mark.parametrize("module", ["dqlite_node.process.child", "dqlite_node.app"])

@@ -13,7 +13,7 @@ from dqlite_node import LocalCluster, NodeError, NodeStartError
 from dqlite_node.process import memory_budget
 from dqlite_node.process.memory_budget import CACHE_VARIABLE, MIB, divide
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.spawn]
 
 
 @pytest.fixture(autouse=True)
