@@ -14,9 +14,11 @@ endif
 export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
 # Tests run in a random order; TEST_SEED=1 repeats the order of an earlier run.
-# Three tests at a time, since many wait. A worker that has run its share takes tests from others.
-WORKERS ?= 3
-spread := --numprocesses $(WORKERS) --dist worksteal $(if $(TEST_SEED),--randomly-seed $(TEST_SEED))
+# More tests at a time than two cores run, since many wait, above all the slow ones. A worker that
+# has run its share takes tests from others.
+workers = 3
+test-slow test-all: workers = 4
+spread = --numprocesses $(or $(WORKERS),$(workers)) --dist worksteal --durations 20 $(if $(TEST_SEED),--randomly-seed $(TEST_SEED))
 # The marks of the second level; that of the third is `release`. pyproject.toml describes them.
 second := slow or root or programs
 # Not empty if ARGS names files or folders of tests.

@@ -10,7 +10,7 @@ import re
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -88,11 +88,11 @@ def _call(step: Step, variables: dict[str, str], **options: Any) -> int:
     return subprocess.call(command, env=_environment() | variables, **options)
 
 
-def run_step(step: Step, release_lock: int | None = None) -> Result:
-    """Run a step, and store its result.
+def run_step(step: Step, release_lock: int | None = None, *, is_logged: bool = True) -> Result:
+    """Run a step, and store its result. With `is_logged`, its output goes to `log_path`.
 
-    In a release check, the step inherits the descriptor `release_lock`, writes to its log, and
-    must not skip tests for lack of git's history.
+    In a release check, the step inherits the descriptor `release_lock`, and must not skip tests
+    for lack of git's history.
     """
     FOLDER.mkdir(parents=True, exist_ok=True)
     record = FOLDER / f"{step.name}.json"
@@ -102,11 +102,11 @@ def run_step(step: Step, release_lock: int | None = None) -> Result:
 
     before = fingerprint(step)
     started = time.monotonic()
-    if release_lock is None:
-        status = _call(step, {})
-    else:
-        with log.open("wb") as output:
-            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+    with log.open("wb") if is_logged else nullcontext() as output:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+        if release_lock is None:
+            status = _call(step, {}, **streams)
+        else:
             status = _call(step, {"REQUIRE_HISTORY": "1"}, pass_fds=[release_lock], **streams)
 
     checked = before if fingerprint(step) == before else ""

@@ -9,6 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+import yaml
 
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.plans import chosen_sample
@@ -26,6 +27,8 @@ TRAITS = dict.fromkeys("abc", ()) | {
     "d": (CHANGELOG,),
     "f": ((), Level.FULL),
     "n": ((), Level.NETWORK),
+    **dict.fromkeys("pqr", ((), Level.SHORT, "", False)),  # side by side
+    "s": ((), Level.SHORT, "", True, "a"),  # it needs a
 }
 SET_VERSION = """echo '__version__ = "{}"' >dqlite_dbapi/__init__.py"""
 COMMIT = "git -c user.name=a -c user.email=a@example.org commit --quiet --no-gpg-sign -am change"
@@ -59,10 +62,8 @@ def check(tmp_path, monkeypatch, capsys):
 
         begun = Path("build/begun")
         begun.write_text("")
-        if as_ci:
-            status = ci_check.main(plan(1), keep_going="--keep-going" in arguments)
-        else:
-            status = release_check.main(plan, arguments)
+        main, steps = (ci_check.main, plan(1)) if as_ci else (release_check.main, plan)
+        status = main(steps, arguments)
         rows = re.findall(r"(?m)^  (\w)  +(\w+(?: \w+)?)", capsys.readouterr().out)
         return status, begun.read_text(), [outcome for _, outcome in sorted(rows)]
 
@@ -199,6 +200,38 @@ def test_ci_stops_at_a_failure_unless_it_is_to_keep_going(check):
     assert check("--keep-going", as_ci=True, a="false", b="true")[:2] == (1, "ab")
 
 
+def test_ci_runs_the_named_steps_in_its_own_order(check):
+    assert check("c", "a", as_ci=True, a="true", b="false", c="true")[:2] == (0, "ac")
+
+
+def test_ci_adds_the_step_that_a_named_one_needs(check):
+    assert check("s", as_ci=True, a="true", b="true", s="true")[:2] == (0, "as")
+
+
+def test_ci_refuses_an_unknown_step_before_it_runs_any(check, capsys):
+    with pytest.raises(SystemExit):
+        check("a", "x", as_ci=True, a="true", b="true")
+    assert re.search(r"'x' \(choose from '?a'?, '?b'?\)", capsys.readouterr().err)
+    assert not Path("build/begun").read_text()
+
+
+@pytest.mark.usefixtures("check")
+def test_ci_runs_neighbours_side_by_side_and_prints_each_output_whole(capsys):
+    shell("mkfifo build/there build/back")  # each end waits for the other one
+    steps = [
+        Step("p", "echo 1; echo >build/there; cat build/back; echo 2", is_alone=False),
+        Step("q", "cat build/there; echo 3; echo >build/back", is_alone=False),
+    ]
+    assert ci_check.main(steps, []) == 0
+    assert re.search(r"1\n\n2\n== .* passed  p\n", capsys.readouterr().out)
+
+
+def test_ci_begins_no_further_step_after_one_of_two_has_failed(check):
+    status, begun, _ = check(as_ci=True, p="false", q="false", r="true", a="true")
+    assert status == 1
+    assert begun in ("p", "q", "pq", "qp")
+
+
 def test_ci_runs_without_a_git_repository_but_release_check_refuses(check, capsys):
     clean = ci_steps()[-1].command
     shell("touch new")
@@ -232,7 +265,24 @@ def test_a_full_release_runs_every_check_of_the_makefile(real_steps):
     assert len({step.name for step in real_steps}) == len(real_steps)
     run = set(re.findall(r"make (?!ready)(\S+)", " ".join(step.command for step in real_steps)))
     covered = run.union(*(CONTAINED.get(target, ()) for target in run))
-    assert covered == set(re.findall(r"(?m)^  (\S+)", shell("make help"))) - NO_CHECKS
+    assert covered == set(re.findall(r"(?m)^  (\S+)", shell("make help-all"))) - NO_CHECKS
+
+
+def test_the_hosted_jobs_run_each_step_of_ci():
+    job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_bytes())["jobs"]["linux"]
+    command = job["steps"][-1]["run"].removeprefix(".ci/run ")
+    parts = job["strategy"]["matrix"]["steps"]
+    named = set(command.replace("${{ matrix.steps }}", " ".join(parts)).split())
+    needed = {step.needs for step in ci_steps() if step.needs}
+    assert named | needed == {step.name for step in ci_steps()}
+
+
+def test_the_guide_has_a_time_for_each_step_of_ci():
+    page = (ROOT / "docs/contributors/contribute.md").read_text("utf-8")
+    timed = re.findall(r"(?m)^\| `([a-z-]+)` \| \d+:\d\d \|", page)
+    assert timed == [step.name for step in ci_steps()]
+    (named,) = re.findall(r"(?m)^\.ci/run --keep-going ([a-z -]+)", page)
+    assert set(named.split()) <= set(timed)
 
 
 def test_changed_file_invalidates_only_the_steps_that_depend_on_it(real_steps):

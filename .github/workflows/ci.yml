@@ -10,8 +10,16 @@ permissions:
 
 jobs:
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: # of .ci/steps.py
+          - test lint types docs newest
+          - sanitize-short compatibility suites-short
+          - test-slow
+          - faults-short slice outages-short
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
     container:
       image: debian:12
       options: --privileged --init # tests mount file systems and make network namespaces
@@ -25,7 +33,7 @@ jobs:
         with:
           init-shell: none
       - run: git config --system --add safe.directory '*' # the checkout does not belong to root
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }} clean-checkout
 
   client:
     strategy:

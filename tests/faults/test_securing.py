@@ -47,6 +47,7 @@ class Operator:
             return any("half secured" in each for each in client.health(10).warnings)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_securing_a_live_cluster_and_rotating_its_secrets_loses_no_write(tmp_path):
     password_file = tmp_path / "password"
