@@ -25,15 +25,19 @@ done
 cp ../src/sqlite3ext.h .
 rm tcl lemon mkkeywordhash mksourceid fts5parse.c ../$fts5.tcl
 
-# Three files are compiled from corrected copies (tests/member/test_sqlite_features.py). No edit
-# harms a later SQLite, and 3.55.0 needs none of them.
+# Three files are compiled from corrected copies: see tests/member/test_sqlite_features.py. An edit
+# does nothing if a later SQLite has changed its line. 3.55.0 needs only that of wherecode.c.
 #
-# IN, and a search in an index, convert their operand to the other side's type. Give them a copy:
-# a grouped query goes on using the value, and would return the text '007' as the number 7.
-sed 's/^  rLhs = \(exprCodeVector(pParse, pLeft, &iDummy);\)$/  if( nVector==1 ) sqlite3ExprCode(pParse, pLeft, rLhs = ++pParse->nMem); else rLhs = \1/' \
-    ../src/expr.c >expr.c
-sed 's/^      if( nReg==1 ){$/      if( 0 ){/' ../src/wherecode.c >wherecode.c
+# IN, and a search by a key, convert their operand to the other side's type. Give them a copy: a
+# grouped query goes on using the value, and would return the text '007' as the number 7.
+own_operand='if( nVector==1 ) sqlite3ExprCode(pParse, pLeft, rLhs = ++pParse->nMem); else'
+own_key='if( iReg!=iTarget ) sqlite3VdbeAddOp2(pParse->pVdbe, OP_Copy, iReg, iTarget); iReg = iTarget;'
+# NOT IN looks for a NULL only at the beginning of an index, so a descending one does not serve it.
+no_descending='if( prRhsHasNull \&\& pIdx->aSortOrder[0] ) continue;'
 # Within an OR, the constant in a partial index's condition does not stand in for its column. If
 # the planner counts on that, the query fails with "internal query planner error".
-sed 's/^        if( pProbe->pPartIdxWhere ){$/        if( !(pWInfo->wctrlFlags \& WHERE_OR_SUBCLAUSE) \&\& pProbe->pPartIdxWhere ){/' \
-    ../src/where.c >where.c
+outside_of_or='if( !(pWInfo->wctrlFlags \& WHERE_OR_SUBCLAUSE) )'
+sed -e "s/^  rLhs = exprCodeVector(pParse, pLeft, &iDummy);\$/$own_operand &/" \
+    -e "s/^ *if( pIdx->pPartIdxWhere!=0 ) continue;\$/& $no_descending/" ../src/expr.c >expr.c
+sed "s/^ *iReg = sqlite3ExprCodeTarget(pParse, pX->pRight, iTarget);\$/& $own_key/" ../src/wherecode.c >wherecode.c
+sed "s/^        if( pProbe->pPartIdxWhere ){\$/$outside_of_or &/" ../src/where.c >where.c

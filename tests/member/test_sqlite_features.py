@@ -120,3 +120,30 @@ def test_partial_index_serves_one_side_of_an_or(member):
     condition = "owner = 'ada' AND priority = 3 AND priority > 2 OR rowid = 2"
     rows = member.execute(f"SELECT priority, owner FROM jobs WHERE {condition}")
     assert sorted(rows) == [(1, "ada"), (3, "ada")]
+
+
+def test_bloom_filter_leaves_a_grouped_text_as_it_is(member):
+    member.executescript("""
+        CREATE TABLE scans (code TEXT); INSERT INTO scans VALUES ('007');
+        CREATE TABLE items AS
+            WITH n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 100) SELECT i FROM n;
+        CREATE TABLE shelves (id INTEGER PRIMARY KEY, kind INTEGER);
+        INSERT INTO shelves SELECT i, 1 FROM items LIMIT 20;
+        ANALYZE;
+    """)
+    joined = "SELECT count(id) FROM items LEFT JOIN shelves ON id = code AND kind = 1"
+    query = f"SELECT ({joined}), code FROM scans GROUP BY code"
+    assert "BLOOM FILTER" in str(member.execute(f"EXPLAIN QUERY PLAN {query}").fetchall())
+    assert member.execute(query).fetchall() == [(100, "007")]
+
+
+@pytest.mark.parametrize("key", ["customer", "customer DESC", "customer DESC, total"])
+def test_not_in_notices_a_null_whatever_the_order_of_an_index(member, key):
+    member.executescript(f"""
+        CREATE TABLE orders (customer INTEGER, total); CREATE INDEX by_customer ON orders ({key});
+        INSERT INTO orders (customer) VALUES (1), (NULL);
+        CREATE TABLE customers (id INTEGER); INSERT INTO customers VALUES (1), (2);
+    """)
+    buyers = "(SELECT customer FROM orders)"
+    assert member.execute(f"DELETE FROM customers WHERE id NOT IN {buyers}").rowcount == 0
+    assert member.execute(f"SELECT id IN {buyers} FROM customers").fetchall() == [(1,), (None,)]
