@@ -16,7 +16,7 @@ from dqlite_dbapi import Error
 from dqlite_node import Client, NodeError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.spawn]
 
 SECRET = "the-password-of-the-key"
 VALUE = "a-value-that-is-nobody's-business"

@@ -22,6 +22,8 @@ from tests.support.launchers import constants_of
 
 MAX_SERVERS = 4
 _PYTHON = sys.executable
+#: Of `Popen`. With any others, a fork would differ from the process that the product asks for.
+_OPTIONS = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "start_new_session": True}
 _MAIN = Path(__file__).with_name("fork_server_main.py")
 
 
@@ -48,10 +50,8 @@ class Server:
         with theirs:
             self._process = subprocess.Popen(
                 [python, "-P", _MAIN, constants, program, str(theirs.fileno()), *path],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,
+                **_OPTIONS,
             )
 
     def fork(self, channel: int, log: int) -> Fork:
@@ -91,7 +91,8 @@ class ForkServers:
         python, _, program, channel, *path = command[start:]
         constants = constants_of(command[:start])
         is_usual = constants is not None and python == _PYTHON and os.getpid() == self._owner
-        if not (self.is_used and is_usual):
+        forked = _OPTIONS | {"stderr": options["stderr"], "pass_fds": [int(channel)]}
+        if not (self.is_used and is_usual and options == forked):
             return subprocess.Popen(command, **options)
 
         words = (constants, python, program, *path)
