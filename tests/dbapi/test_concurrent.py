@@ -227,6 +227,7 @@ def test_begin_argument_overrides_the_connection_option(driver, driver_open, oth
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "conflicts"), [({}, 2), ({"retries": 1}, 1), ({"exactly_once": False}, 2)]
 )

@@ -148,6 +148,7 @@ def outcome(connection, schema, sql, items):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=[case[0] for case in CASES])
 def test_executemany_matches_sqlite3(connection, case):
     _, schema, sql, items = case

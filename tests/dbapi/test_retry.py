@@ -69,6 +69,7 @@ def left_by(connection):
 # --- the answer to COMMIT is lost -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mishaps", "runs", "left"),
     [
@@ -92,6 +93,7 @@ def test_lost_commit_is_resolved_by_token_and_applied_once(
     assert driver.run(spoiled, insert) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [

@@ -177,6 +177,7 @@ def test_rounding_after_a_long_product_is_right(raw, chance):
         assert exact.adjusted() + places >= 35 or decimal(found) == rounded(exact, places), (a, b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "expected"),
     [
@@ -267,6 +268,7 @@ def test_sums_and_averages_of_moving_windows_are_exact(raw, chance):
         assert abs(decimal(average) * len(window) - sum(window)) <= abs(sum(window)).scaleb(-23)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [None, -1, 0, 2, 8, 18])
 def test_sums_and_averages_can_read_a_column_themselves(raw, chance, scale):
     numbers = [(random_float(chance), scale) for _ in range(ROUNDS)]

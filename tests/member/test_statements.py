@@ -25,6 +25,7 @@ def kept(client):
     return client.query(sql)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [70, 500])
 def test_statements_in_rotation_are_compiled_at_most_twice(raw, count):
     rotate(raw, count, rounds=4)

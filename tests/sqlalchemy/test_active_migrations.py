@@ -42,6 +42,7 @@ def through_second(db, way, sql):
     return revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["raw", "connection"])
 @pytest.mark.parametrize(
     ("sql", "problem"),

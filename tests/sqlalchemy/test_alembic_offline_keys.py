@@ -52,6 +52,7 @@ HISTORIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", ["usual", "transactional_ddl=False", "no transaction"])
 @pytest.mark.parametrize("history", HISTORIES)
 def test_both_leave_the_same_children(single, database, tmp_path, history, style):

@@ -148,6 +148,7 @@ def locked():
 # -- several databases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mishap", ["request", "answer"])
 @pytest.mark.parametrize("default", [None, "shop", "audit"])
 def test_lost_commit_is_applied_once_when_a_second_database_is_only_read(

@@ -238,6 +238,7 @@ def random_engine(make_engine, chance):
     return engine.execution_options(**pick("isolation_level", LEVELS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scheme", "seed"), [(SCHEMES[seed % len(SCHEMES)], seed) for seed in range(SEEDS)]
 )

@@ -177,6 +177,7 @@ def test_restore_resumes_after_ctrl_c(run, other, tmp_path):
     assert count(other) == ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "form",
     [

@@ -89,6 +89,7 @@ def assert_terminated(error, kind=ConnectionLost):
     assert "an operator" in error.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", ["small", "large", "many", "script with BEGIN"])
 @pytest.mark.parametrize("begin", ["deferred", "immediate", "concurrent"])
 def test_terminated_first_write_of_a_transaction_is_not_retried(connect, error_of, begin, write):
@@ -119,6 +120,7 @@ def test_terminated_write_after_begin_also_fails_the_commit(connect, error_of, b
     assert_terminated(again.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", ["large", "script with BEGIN"])
 def test_resent_write_reports_its_termination(connect, error_of, proxy, write):
     proxy.trigger, proxy.mishaps = b"DELETE", ["request"]
@@ -149,6 +151,7 @@ def test_terminated_idle_session_reconnects_silently(connect, terminate, sql):
     assert db.execute(INSERT).rowcount == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", [RUNAWAY, ENDLESS], ids=["write", "read"])
 @pytest.mark.parametrize("exactly_once", [True, False])
 @pytest.mark.parametrize("begin", ["immediate", "concurrent"])

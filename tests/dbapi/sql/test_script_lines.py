@@ -50,6 +50,7 @@ def rows_of(path, script):
         return [each.execute("SELECT * FROM t").fetchall() for each in (loaded, whole)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("head", "last", "is_split"),
     [

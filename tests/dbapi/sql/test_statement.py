@@ -293,6 +293,7 @@ GAPS = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from(CORPUS), st.data())
 def test_classification_ignores_blanks_comments_and_case(sql, data):
     spread = "".join(

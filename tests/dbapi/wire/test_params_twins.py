@@ -66,6 +66,7 @@ def test_c_and_python_encoders_agree(values, wide, head):
         assert struct.unpack_from("<I", tuples[0])[0] * 8 == len(tuples[0]) - 8
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(st.lists(VALUES, min_size=3, max_size=3), min_size=1, max_size=9), st.booleans())
 def test_rows_are_joined_to_one_tuple(rows, wide):

@@ -132,6 +132,7 @@ def shuffled_cluster(chance, voters, conditions):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", [3, 5, 7])
 @pytest.mark.parametrize("size", range(2, 8))
 def test_no_change_leaves_the_members_that_answer_without_a_majority(size, wanted):

@@ -32,6 +32,7 @@ class WithoutDbstat(sqlite3.Connection):
         return super().execute(sql.replace("USING dbstat", "USING missing"), *values)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_dbstat", [True, False])
 @pytest.mark.parametrize(
     ("mistake", "expected"),

@@ -140,6 +140,7 @@ def undo(scene):
     return tags - {None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(25), *(pytest.param(n, marks=pytest.mark.release) for n in range(25, 600))]
 )

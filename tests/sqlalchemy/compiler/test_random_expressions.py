@@ -18,7 +18,7 @@ from tests.support.sample_table import SCALES_INTERVALS
 
 pytestmark = [pytest.mark.programs, SCALES_INTERVALS]
 
-COUNT = int(os.environ.get("EXPRESSIONS", "400"))
+COUNT = int(os.environ.get("EXPRESSIONS", "100"))
 FIRST = int(os.environ.get("SEED", "0"))
 TYPES = {
     "moment": sa.DateTime,

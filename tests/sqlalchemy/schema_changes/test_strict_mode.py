@@ -79,6 +79,7 @@ def on_sqlite(site, tmp_path):
     return lambda upgrade: plain.migrate(upgrade) or plain.rows(ROWS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("warning", HARMLESS)
 def test_lossless_revision_matches_sqlite_and_logs_a_warning(site, on_sqlite, warning, caplog):
     site.migrate(HARMLESS[warning])

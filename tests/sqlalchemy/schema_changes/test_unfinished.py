@@ -54,6 +54,7 @@ def run(engine, *revisions, **options):
         run_revisions(connection, revisions, **options)
 
 
+@pytest.mark.slow
 @each_change
 def test_half_done_change_is_refused_and_changes_nothing(site, problem):
     before = site.sql(), site.rows("SELECT * FROM t")
@@ -115,6 +116,7 @@ def test_unreadable_values_fail_the_last_revision_of_several_commits(site, later
     assert site.rows("SELECT * FROM alembic_version") == [(str(1 + later),)]
 
 
+@pytest.mark.slow
 @each_change
 def test_finished_change_does_not_restrict_later_revisions(site, problem):
     run(site.engine, *CHANGES[problem], sql("INSERT INTO t VALUES ('added later', 1, 'three')"))

@@ -36,6 +36,7 @@ def marked(site):
     return " ".join(each.name for each in Definition.parse("t", site.sql()).columns if each.is_utc)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("calls", "in_new", "in_old"),
     [

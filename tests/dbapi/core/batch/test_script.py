@@ -48,6 +48,7 @@ def test_script_runs_statements_of_all_kinds(connection):
     assert connection.total_changes == 501
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "failed", "committed", "there"),
     [
