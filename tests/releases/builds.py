@@ -19,7 +19,7 @@ PROGRAMS = HERE / "programs"
 CACHE = ROOT / "build" / "releases"
 #: The first format with each of these.
 DIRECTORIES, ARCHIVES, PARTS, USERS, SUBFOLDER, BRANCHES, MERGED, UNDO_RECORDS = range(1, 9)
-UTC_TIMES = 10
+UTC_TIMES = CLONES = 10
 
 
 class Release(NamedTuple):
