@@ -129,9 +129,9 @@ compatibility: ready-test-core ## build the last release from git: its API, its 
 compatibility-all: ready-test ## the same for the release of each file format
 	@$(run) -m pytest tests/releases $(ARGS)
 
-newest: ready-test-core ## the main tests on the newest Python, with the locked libraries; a warning is an error
+newest: ready-test-core ## the main tests on the newest Python, with the locked libraries; a warning is an error (QUICK=1: without slow ones)
 	@sh .ci/versions.sh newest
-	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not release' $(spread))
+	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not ($(if $(QUICK),$(second) or )release)' $(spread))
 
 oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
 	@sh .ci/versions.sh oldest
