@@ -54,7 +54,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
 	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network $(if $(named),,ready-disks ready-valgrind ready-postgres) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
+test-all: ready-test ready-network $(if $(named),,ready-disks ready-valgrind ready-postgres) ## run the tests of test, test-slow, test-release and upgrade (some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
