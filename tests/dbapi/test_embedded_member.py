@@ -337,14 +337,22 @@ def test_url_with_only_dir_uses_the_tls_settings_of_the_member(
 def test_a_search_follows_a_member_that_restarts_with_an_address(
     driver_connect, data_dir, addresses, monkeypatch
 ):
-    find = LeaderSearch.find
+    find, plan_restart = LeaderSearch.find, SharedMember._plan_restart
+    has_restarted = threading.Event()
 
     def find_after_the_restart(*arguments):
         monkeypatch.setattr(LeaderSearch, "find", find)
         stack.enter_context(App(data_dir, addresses[0]))
+        has_restarted.set()
         return find(*arguments)
 
+    def notice_the_stop_late(member):
+        has_restarted.wait()
+        return plan_restart(member)
+
+    monkeypatch.setattr(SharedMember, "_plan_restart", notice_the_stop_late)
     with ExitStack() as stack:
+        stack.callback(has_restarted.set)
         add(stack.enter_context(closing(driver_connect(url_in(data_dir)))), 1)
         monkeypatch.setattr(LeaderSearch, "find", find_after_the_restart)
         worker = stack.enter_context(closing(driver_connect(url_in(data_dir), connect_timeout=60)))
