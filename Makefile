@@ -21,6 +21,8 @@ test-slow test-all: workers = 4
 spread = --numprocesses $(or $(WORKERS),$(workers)) --dist worksteal --durations 20 $(if $(TEST_SEED),--randomly-seed $(TEST_SEED))
 # The marks of the second level; that of the third is `release`. pyproject.toml describes them.
 second := slow or root or programs
+# QUICK=1 leaves that level out of a target that runs tests once more.
+left_out := $(if $(QUICK),$(second) or )release
 # Not empty if ARGS names files or folders of tests.
 named := $(filter tests,$(ARGS))$(findstring tests/,$(ARGS))
 # $(call files_with,MARK|MARK): the files that use a mark. pytest then need not import the others,
@@ -131,7 +133,7 @@ compatibility-all: ready-test ## the same for the release of each file format
 
 newest: ready-test-core ## the main tests on the newest Python, with the locked libraries; a warning is an error (QUICK=1: without slow ones)
 	@sh .ci/versions.sh newest
-	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not ($(if $(QUICK),$(second) or )release)' $(spread))
+	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not ($(left_out))' $(spread))
 
 oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
 	@sh .ci/versions.sh oldest
@@ -161,7 +163,7 @@ kubernetes: ready-test-core ## the manual's Kubernetes commands under a writer, 
 ##@ Short trials, which CI runs
 
 slice: ready-test-core $(network) ## short version of `make matrix`: nearly each fault once, each workload several times
-	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
+	@$(run) -m tests.faults.matrix --slice --lanes 3 $(ARGS)
 
 faults-short: ready-test-core ready-network ## a few rounds of the tests in tests/faults that have the mark slow
 	@ROUNDS=3 SEED=1 DQLITE_STALE_FAULTS=14 $(run) -m pytest $(if $(named),,tests/faults) -m "not release" -p no:randomly $(ARGS)
@@ -169,8 +171,8 @@ faults-short: ready-test-core ready-network ## a few rounds of the tests in test
 suites-short: ready-test-core ## the suites that SQLAlchemy and Alembic have for dialects
 	@$(run) tests/suites/run.py suite alembic-suite
 
-sanitize-short: ready-test-core ## the tests with the mark sanitizer, under those for addresses and undefined behaviour
-	@SANITIZER=address sh .ci/sanitize.sh $(call files_with,sanitizer) -m "sanitizer and not release" $(ARGS)
+sanitize-short: ready-test-core ## the tests with the mark sanitizer, under those for addresses and undefined behaviour (QUICK=1: without slow ones)
+	@SANITIZER=address sh .ci/sanitize.sh $(call files_with,sanitizer) -m 'sanitizer and not ($(left_out))' $(ARGS)
 
 ##@ Long trials
 

@@ -6,6 +6,9 @@ import signal
 import socket
 import sys
 
+#: A member with a secret imports these after its start, in a third of its processor time.
+PRELOAD = "import scramp, cryptography.x509, cryptography.hazmat.backends.openssl; gc.freeze()"
+
 
 def serve(descriptor: int) -> None:
     """Fork for each request, and return only in a member. Its channel then is `descriptor`."""
@@ -48,4 +51,4 @@ if __name__ == "__main__":
     gc.disable()  # as the member's program does for its imports
     constants, program, sys.argv[1:] = sys.argv[1], sys.argv[2], sys.argv[3:]
     exec(constants, {})  # noqa: S102
-    exec(program.replace(" run()", " serve(int(sys.argv[1])); run()"))  # noqa: S102
+    exec(program.replace(" run()", f" {PRELOAD}; serve(int(sys.argv[1])); run()"))  # noqa: S102
