@@ -27,26 +27,27 @@ if TYPE_CHECKING:
 
     from dqlite_dbapi import __version__ as __version__
 
-    from .change_notification import wait_for_change
     from .dbapi import DqliteDialect, SqliteDqliteDialect
-    from .locks import acquire_lock, lock, release_lock, try_lock
-    from .retry import run_transaction
+    from .transactions.change_notification import wait_for_change
+    from .transactions.locks import acquire_lock, lock, release_lock, try_lock
+    from .transactions.retry import run_transaction
 else:
-    _MODULES = ("base", "dbapi", "locks", "retry", "url")
+    _MODULES = ("base", "dbapi")
+    _LOCKS = ("acquire_lock", "lock", "release_lock", "try_lock")
     _ORIGINS = {
         "__version__": "dqlite_dbapi",
         "insert": "sqlalchemy.dialects.sqlite",
-        "run_transaction": ".retry",
-        "wait_for_change": ".change_notification",
+        "run_transaction": ".transactions.retry",
+        "wait_for_change": ".transactions.change_notification",
         **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),
-        **dict.fromkeys(("acquire_lock", "lock", "release_lock", "try_lock"), ".locks"),
+        **dict.fromkeys(_LOCKS, ".transactions.locks"),
     }
 
     def __getattr__(name: str) -> object:
         if name not in _ORIGINS and name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         if name != "__version__":
-            import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
+            import_module(".common.internals", __name__)  # which refuses an unsupported SQLAlchemy
         if name in _MODULES:
             return import_module(f".{name}", __name__)
         value = getattr(import_module(_ORIGINS[name], __name__), name)

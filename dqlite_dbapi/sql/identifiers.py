@@ -13,7 +13,6 @@ _BEFORE_OPERAND = frozenset({"NOT", "CASE", "WHEN", "DISTINCT", "FROM"})
 #: Words after an operand that need no second one.
 _AFTER_OPERAND = frozenset({"END", "ISNULL", "NOTNULL", "NOT", "NULL", "ASC", "DESC"})
 _CONSTANTS = frozenset({"NULL", "CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"})
-_CLAUSES = frozenset({"SELECT", "VALUES", "WITH", "FROM", "WHERE", "GROUP", "ORDER", "LIMIT"})
 
 
 def unquoted(token: Token) -> str:
@@ -38,35 +37,6 @@ def names_in(sql: str) -> set[str]:
     """Return all that may be a name in `sql`, folded."""
     kinds = ("word", "quoted", "string")
     return {token.name for token in single_tokens(sql) if token.kind in kinds}
-
-
-def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
-    """Return the folded names that a query uses as tables, also through `views`: SQL by name."""
-    tables: set[str] = set()
-    in_from = [False]  # for each open parenthesis
-    is_table = False
-    last = ""
-    for token in single_tokens(sql):
-        word = token.upper or token.text
-        if word == "(":
-            is_table &= last != "IN"
-            in_from.append(is_table)
-        elif word == ")" and len(in_from) > 1:
-            in_from.pop()
-        elif word in _CLAUSES and last != "DISTINCT":
-            is_table = in_from[-1] = word == "FROM"
-        elif is_table:
-            tables.add(token.name)
-            is_table = False
-        elif word == ".":
-            is_table = last.strip("\"'`[]").upper() == "MAIN"
-        else:
-            is_table = word in ("JOIN", "IN") or (word == "," and in_from[-1])
-        last = word
-
-    # Each view is expanded only once on a path, so a circular definition ends.
-    others = {name: text for name, text in views.items() if name not in tables}
-    return tables.union(*(tables_in(views[name], others) for name in tables & views.keys()))
 
 
 @lru_cache(maxsize=256)  # the types and clauses of a table repeat

@@ -9,7 +9,7 @@ TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
 LOAD_TABLE = "dqlite_load"
 #: The progress of CSV loads; see `cli.csv_load`.
 CSV_LOAD_TABLE = "dqlite_csv_load"
-#: The lease of a run of migrations; see `sqlalchemy_dqlite.migration_run.lock`.
+#: The lease of a run of migrations; see `sqlalchemy_dqlite.migrations.run.lock`.
 MIGRATION_LOCK_TABLE = "dqlite_migration_lock"
 
 #: A load drops these when it ends. `native/member/statements/authorizer.c` names them too, so that

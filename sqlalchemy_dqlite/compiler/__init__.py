@@ -1,5 +1,5 @@
 """Writes SQL for SQLAlchemy's constructs. `statement` and `ddl` have the compilers.
 
-The other modules are plain functions. Most return the SQL of an element that SQLite's dialect would
+The folders have plain functions. Most return the SQL of an element that SQLite's dialect would
 get wrong, and None for an element that keeps the SQL of that dialect.
 """

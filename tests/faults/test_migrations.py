@@ -28,7 +28,7 @@ from alembic.config import Config
 import dqlite_dbapi
 from dqlite_node import LocalCluster
 from dqlite_node.pytest_plugin import url_of
-from sqlalchemy_dqlite.migration_run import lock
+from sqlalchemy_dqlite.migrations.run import lock
 from tests.support.migrations import Migrations
 from tests.support.plain import plain
 

@@ -1,1 +1,0 @@
-"""Checks for schemas and values that SQLite treats differently than their authors expect."""

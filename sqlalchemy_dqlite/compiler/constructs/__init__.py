@@ -1,0 +1,1 @@
+"""One module for each kind of construct; it chooses among times, numbers and others."""

@@ -1,0 +1,115 @@
+"""Compiles CAST to the types that SQLite does not know, for which it would cast to a number."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime, time
+from functools import partial
+from typing import Any
+
+from sqlalchemy import BindParameter, Cast, Null, type_coerce, types
+from sqlalchemy.exc import CompileError
+
+from ..inference.elements import Element
+from ..inference.kinds import (
+    DATE,
+    DATETIME,
+    INTERVAL,
+    NUMBERS,
+    TIME,
+    TIMES,
+    Kind,
+    Type,
+    is_ordinary,
+)
+from ..inference.scope import Scope
+from ..schema.default_constants import TRUE_WORDS
+from ..times.arithmetic import microseconds, whole_seconds, witness
+from ..times.microseconds import DAY, checked, from_text, remainder, to_text
+
+Conversion = Callable[[Scope, Element], str]
+_PARSERS: dict[Kind, Callable[[str], object]] = {
+    DATETIME: datetime.fromisoformat,
+    DATE: datetime.fromisoformat,
+    TIME: time.fromisoformat,
+}
+
+
+class _TextOrTime(types.TypeDecorator[Any]):
+    """Takes a text too, as in `cast("2024-03-01", Date)`, whose parameter gets the cast's type."""
+
+    impl: Any = types.NullType
+    cache_ok = True
+
+    def __init__(self, impl: Type, kind: Kind) -> None:
+        self.impl = impl
+        self.kind = kind
+
+    def process_bind_param(self, value: object, dialect: object) -> object:
+        """Return a time; raises `ValueError` for a text that is not in ISO format."""
+        return _PARSERS[self.kind](value) if isinstance(value, str) else value
+
+
+def is_plain(cast: Cast[Any]) -> bool:
+    """Whether a cast is certainly among numbers and texts, for which SQLite's own is right."""
+    is_known = not isinstance(cast.type, types.Boolean | types.Uuid)
+    return is_known and is_ordinary(cast) and is_ordinary(cast.clause)
+
+
+def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
+    """Return the function that compiles a cast's value, unless SQLite's own CAST is right."""
+    kind, source_kind = scope.inference.kind_of_type(cast.type), scope.kind(cast.clause)
+    if isinstance(cast.clause, Null):
+        return None
+    if kind in TIMES:
+        is_kept = source_kind in NUMBERS and kind is not INTERVAL
+        return None if is_kept else partial(_to_time, kind=kind)
+    if scope.is_like_file:
+        return None
+
+    target = scope.inference.plain_type(cast.type)
+    source = scope.inference.plain_type(scope.inference.infer(cast.clause)[1])
+    if isinstance(target, types.Boolean) and isinstance(source, types.String | types.JSON):
+        return lambda scope, value: to_boolean(scope.sql(value))
+    if isinstance(target, types.Boolean) and isinstance(source, types.Integer):
+        return lambda scope, value: f"({scope.operand(value)} != 0)"
+    if isinstance(target, types.Uuid) and isinstance(source, types.String):
+        return lambda scope, value: f"lower(replace({scope.sql(value)}, '-', ''))"
+    if isinstance(target, types.JSON) and isinstance(source, types.JSON):
+        return _unchanged
+    if isinstance(target, types.JSON) and source_kind not in NUMBERS:
+        return lambda scope, value: f"json({scope.sql(value)})"
+    return None
+
+
+def to_boolean(text: str) -> str:
+    """Return SQL that reads PostgreSQL's words for a Boolean, and numbers as SQLite does."""
+    return f"(lower(trim({text})) IN {TRUE_WORDS} OR CAST({text} AS NUMERIC))"
+
+
+def _unchanged(scope: Scope, value: Element) -> str:
+    return f"({scope.sql(value)})"
+
+
+def _to_time(scope: Scope, value: Element, kind: Kind) -> str:
+    source = scope.kind(value)
+    if source is kind and kind in _PARSERS and isinstance(value, BindParameter):
+        value = type_coerce(value, _TextOrTime(value.type, kind))
+    if source is kind:
+        return _unchanged(scope, value)
+    if INTERVAL in (kind, source) and {kind, source} != {INTERVAL, TIME}:
+        raise CompileError(
+            f"cannot cast {value.type!r} to {TIMES[kind]!r}: write an interval as a timedelta, such"
+            " as days * timedelta(days=1), and read its parts with extract()"
+        )
+
+    if kind is DATE and source is DATETIME:
+        return checked(f"date({whole_seconds(scope, value)})", witness(scope, value))
+    if kind is DATE:  # as on PostgreSQL, the date of a text is the one that it shows
+        return checked(f"date(substr({scope.sql(value)}, 1, 10))", scope.operand(value))
+    if kind is TIME and source not in TIMES:
+        text = scope.sql(value)  # with or without a date
+        clock = f"substr({text}, instr(replace({text}, 'T', ' '), ' ') + 1)"
+        return to_text(from_text(clock, TIME), TIME)
+    number = microseconds(scope, value)
+    return to_text(remainder(number, DAY) if source is INTERVAL else number, kind)

@@ -1,0 +1,63 @@
+"""Compiles calls: PostgreSQL's functions for reports, and aggregates of intervals and enums."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import BindParameter, type_coerce
+from sqlalchemy.sql.functions import Function
+
+from ..inference.aggregates import EXTREMES, extreme
+from ..inference.elements import Element, alternatives_of, arguments_of, call_of
+from ..inference.kinds import BOOLEAN_AGGREGATES, UNTYPED, are_ordinary
+from ..inference.scope import Scope
+from ..numbers import decimals
+from ..times import time_fields
+from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers
+from . import enums, unsupported
+
+#: The functions that SQLite lacks, and this module supplies.
+SUPPLIED = {"date_trunc", *EXTREMES, *BOOLEAN_AGGREGATES}
+
+
+def may_change(function: Function[Any]) -> bool:
+    """Whether `call` has to see a function. Most are SQLite's own, with ordinary arguments."""
+    name = function.name.lower()
+    if name in SUPPLIED or unsupported.construct_of(function):
+        return True
+    return name != "count" and not are_ordinary(arguments_of(function))
+
+
+def call(scope: Scope, element: Element) -> str | None:
+    """Compile a call, which may have OVER and FILTER."""
+    if isinstance(element, Function) and (construct := unsupported.construct_of(element)):
+        raise unsupported.refusal(construct)
+    if text := decimals.computation(scope, element):
+        return text
+    name, arguments = call_of(element)
+    if name in ("sum", "avg"):
+        return computation(scope, element)
+    if name in ("min", "max") and (found := enums.extreme(scope, element)):
+        return found
+    if name in NUMERIC_FUNCTIONS:
+        keep_numbers(scope, arguments, needs_number=True)
+    else:
+        keep_numbers(scope, alternatives_of(element))
+
+    if name not in SUPPLIED or not arguments or not isinstance(element, Function):
+        return None
+    if name == "date_trunc":
+        return time_fields.date_trunc(scope, arguments)
+    if name in BOOLEAN_AGGREGATES:
+        return f"{BOOLEAN_AGGREGATES[name]}{scope.sql(element.clause_expr)}"
+    if labels := enums.labels_of(scope, arguments):
+        type_ = scope.inference.infer(element)[1]
+        values = [
+            type_coerce(each, type_)  # a member of a Python enum has no type of its own
+            if isinstance(each, BindParameter) and scope.kind(each) is UNTYPED
+            else each
+            for each in arguments
+        ]
+        positions = [enums.position(scope, each, labels) for each in values]
+        return enums.label(scope, extreme(name, positions), labels)
+    return extreme(name, [scope.sql(each) for each in arguments])

@@ -1,0 +1,76 @@
+"""Finds the text of a UUID in any letter case; `Uuid(as_uuid=False)` stores it as it is given.
+
+A new column ignores case by its collation, which also serves its keys and joins. Older columns
+lack that, so a value is looked for in small letters, in capitals, and as it is given.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy import BindParameter, ColumnClause, TableClause, Uuid
+
+from dqlite_dbapi.sql.identifiers import fold
+
+from ..inference.elements import Element, bare
+from ..inference.scope import Scope
+from ..times import spellings
+
+if TYPE_CHECKING:
+    from dqlite_dbapi.sql.ddl import Column
+
+
+#: The comment tells it from a collation that the user has chosen.
+COLLATION = "COLLATE /* UUID */ NOCASE"
+MARKED_IN = " IN /* UUID */ ("
+_SPELLINGS = ("{}", "lower({})", "upper({})")
+
+
+def has_collation(column: Column) -> bool:
+    """Whether a stored column is declared for the text of a UUID."""
+    return any(each.text == COLLATION for each in column.find("COLLATE"))
+
+
+def is_text(type_: Any) -> bool:
+    """Whether a type is that of a UUID which programs give as a text."""
+    return isinstance(type_, Uuid) and not type_.as_uuid
+
+
+def equality(scope: Scope, left: Element, sign: str, right: Element) -> str | None:
+    """Compile `=`, `!=`, IS and IS NOT between such a UUID and a parameter."""
+    key, value = (right, left) if isinstance(left, BindParameter) else (left, right)
+    if sign[0] in "<>" or not _is_search(scope, key, value):
+        return None
+    column, texts = scope.operand(key), [each.format(scope.sql(value)) for each in _SPELLINGS]
+    if sign.startswith("IS"):
+        return f"{column} {sign} {texts[0]} COLLATE NOCASE"
+    listed = ", ".join(texts)
+    if sign == "!=":
+        return f"{column} NOT IN ({listed})"
+    if not (places := _places(key)):
+        return f"{column} IN ({listed})"
+
+    compiler: Any = scope.compiler
+    compiler.uuid_places |= places
+    return f"{column}{MARKED_IN}{listed})"
+
+
+def membership(scope: Scope, key: Element, sign: str, items: Element) -> str | None:
+    """Compile IN and NOT IN with a list."""
+    if not (_is_search(scope, key, items) and items.expanding):
+        return None
+    return f"{scope.operand(key)} {sign} {spellings.each_in_list(scope, items, _SPELLINGS)}"
+
+
+def _places(key: Element) -> set[tuple[str, str]]:
+    """Return the tables' columns that a column stands for; none for any other expression."""
+    bases: Any = key.base_columns if isinstance(key, ColumnClause) else ()
+    if not all(isinstance(getattr(each, "table", None), TableClause) for each in bases):
+        return set()
+    return {(fold(each.table.name), fold(each.name)) for each in bases}
+
+
+def _is_search(scope: Scope, key: Element, value: Element) -> bool:
+    if not isinstance(value, BindParameter) or scope.is_like_file or scope.is_in_schema:
+        return False
+    return is_text(scope.inference.plain_type(bare(key).type))

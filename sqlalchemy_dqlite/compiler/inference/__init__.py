@@ -1,0 +1,1 @@
+"""Finds out what an expression stands for."""

@@ -1,0 +1,144 @@
+"""Takes SQLAlchemy's expressions apart."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from sqlalchemy import (
+    BinaryExpression,
+    Case,
+    ColumnClause,
+    ColumnElement,
+    CompoundSelect,
+    FunctionFilter,
+    Grouping,
+    Label,
+    Over,
+    ScalarSelect,
+    SelectBase,
+    TextClause,
+    UnaryExpression,
+)
+from sqlalchemy.sql import operators
+from sqlalchemy.sql.elements import ExpressionClauseList
+from sqlalchemy.sql.functions import Function
+
+from ...common import internals
+
+#: Any part of an expression. SQLAlchemy's own compiler takes these without types.
+type Element = Any
+
+ARITHMETIC: dict[object, str] = {
+    operators.add: "+",
+    operators.sub: "-",
+    operators.mul: "*",
+    operators.truediv: "/",
+}
+#: The sign of a comparison whose sides have changed places.
+MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_RETURN_ANY_ARGUMENT = {"coalesce", "ifnull", "greatest", "least", "max", "min"}
+_RETURN_FIRST_ARGUMENT = {"lag", "lead", "first_value", "last_value", "nth_value", "nullif"}
+_WRAPPERS = (Grouping, Label)
+
+
+def bare(element: Element) -> Element:
+    """Return an expression without its parentheses and labels."""
+    while isinstance(element, _WRAPPERS):
+        element = element.element
+    return element
+
+
+def is_distinct(element: Element) -> bool:
+    """Whether an element is `DISTINCT value`."""
+    return isinstance(element, UnaryExpression) and element.operator is operators.distinct_op
+
+
+def is_whole_number(element: Element) -> bool:
+    """Whether an element is SQL such as `text("30")` or `literal_column("30")`."""
+    if isinstance(element, ColumnClause):
+        return element.is_literal and element.name.removeprefix("-").isdigit()
+    return isinstance(element, TextClause) and element.text.removeprefix("-").isdigit()
+
+
+def origin(element: Element) -> Element:
+    """Return the expression behind a label, DISTINCT, a scalar subquery or a subquery's column."""
+    while True:
+        element = bare(element)
+        if isinstance(element, ColumnClause):
+            source = internals.source_of(element)
+        elif isinstance(element, ScalarSelect) and isinstance(element.element, SelectBase):
+            source = next(iter(element.element.selected_columns), None)
+        else:
+            source = element.element if is_distinct(element) else None
+        if source is None:
+            return element
+        element = source
+
+
+def operands_of(element: Element) -> Sequence[Element]:
+    """Return the operands of `+`, `-`, `*` or `/`; other expressions have none."""
+    if isinstance(element, BinaryExpression):
+        return (element.left, element.right) if element.operator in ARITHMETIC else ()
+    if isinstance(element, ExpressionClauseList):
+        return element.clauses if element.operator in ARITHMETIC else ()
+    if isinstance(element, UnaryExpression) and element.operator is operators.neg:
+        return (element.element,)
+    return ()
+
+
+def arguments_of(function: Element) -> Sequence[Element]:
+    """Return the arguments of a function. `next_value()` of a sequence has not even a list."""
+    if not hasattr(function, "clause_expr"):
+        return ()
+    listed = function.clauses
+    arguments: Sequence[Element] = getattr(listed, "element", listed).clauses  # before ORDER BY
+    return arguments
+
+
+def call_of(element: Element) -> tuple[str, Sequence[Element]]:
+    """Return the function and the arguments of a call, which may have OVER and FILTER.
+
+    The name is in lower case. For other expressions it is empty.
+    """
+    while isinstance(element, Over | FunctionFilter):
+        element = element.element if isinstance(element, Over) else element.func
+    if isinstance(element, Function) and not element.packagenames:
+        return element.name.lower(), arguments_of(element)
+    return "", ()
+
+
+def with_call(element: Element, call: Function[Any]) -> Element:
+    """Return `call` with the OVER and FILTER of another call."""
+    if isinstance(element, Over):
+        return internals.changed(element, element=with_call(element.element, call))
+    if isinstance(element, FunctionFilter):
+        return internals.changed(element, func=with_call(element.func, call))
+    return call
+
+
+def alternatives_of(element: Element) -> Sequence[Element]:
+    """Return the values of which CASE, or a function such as `coalesce`, returns one."""
+    if isinstance(element, Case):
+        results = [result for _, result in element.whens]
+        return results if element.else_ is None else [*results, element.else_]
+    name, arguments = call_of(element)
+    if name in _RETURN_FIRST_ARGUMENT:
+        return arguments[:1]
+    return arguments if name in _RETURN_ANY_ARGUMENT else ()
+
+
+def column_at(query: Element, at: int, count: int) -> Element:
+    """Return a column that stands for one of the `count` that a query has, in each part of a UNION.
+
+    A part with another count has typed SQL, such as `*`, which hides the positions.
+    """
+    rows = [row for row in _selected(query) if len(row) == count]
+    sources = [row[at] for row in rows if isinstance(row[at], ColumnElement)]
+    return internals.standing_for(f"column{at}", sources)
+
+
+def _selected(query: Element) -> list[list[Element]]:
+    if isinstance(query, CompoundSelect):
+        return [row for each in query.selects for row in _selected(each)]
+    return [internals.all_selected(query)]

@@ -1,0 +1,1 @@
+"""Defaults, indexes and options of a schema's objects."""

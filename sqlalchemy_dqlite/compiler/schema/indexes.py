@@ -1,0 +1,76 @@
+"""The SQL of an index's keys and of its condition, in the words that CREATE INDEX has for them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Column, ColumnClause, text
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
+
+from dqlite_dbapi.sql.index_parts import IndexParts
+
+from ..inference.elements import Element, origin
+
+if TYPE_CHECKING:
+    from sqlalchemy import Index
+    from sqlalchemy.engine import Dialect
+
+    from ..inference.scope import Scope
+
+#: The options that hold the condition of a partial index. The first one that is given counts.
+CONDITIONS = ("dqlite_where", "sqlite_where")
+_known: WeakKeyDictionary[Index, dict[type[Dialect], list[str]]] = WeakKeyDictionary()
+
+
+def sql_in_index(dialect: Dialect, element: Element, *, as_on_file: bool = False) -> str:
+    """Compile a key or a condition; with `as_on_file`, as SQLAlchemy does for a SQLite file."""
+    compiler: Any = (SQLiteCompiler if as_on_file else dialect.statement_compiler)(dialect, None)
+    compiler.place = {"in_index": True}
+    element = text(element) if isinstance(element, str) else element
+    return str(compiler.process(element, include_table=False, literal_binds=True))
+
+
+def condition_of(index: Index) -> Element:
+    """Return the condition of a partial index, or None."""
+    options = dict(index.dialect_kwargs)
+    return next((options[name] for name in CONDITIONS if name in options), None)
+
+
+def expressions_of(dialect: Dialect, table: object) -> list[str]:
+    """Return the SQL of all that a table's declared indexes have beside plain columns."""
+    found = []
+    for index in list(getattr(table, "indexes", ())):
+        known = _known.setdefault(index, {})
+        if type(dialect) not in known:
+            keys = [each for each in index.expressions if not isinstance(each, Column)]
+            parts = [each for each in (*keys, condition_of(index)) if each is not None]
+            try:
+                texts = [sql_in_index(dialect, each) for each in parts]
+            except Exception:  # an index for another database must not fail a query
+                texts = []
+            known[type(dialect)] = texts
+        found += known[type(dialect)]
+    return found
+
+
+def flag_test(scope: Scope, flag: Element) -> str | None:
+    """Compile the test of a Boolean column that is the whole condition of a partial index.
+
+    That index has `WHERE flag`, which SQLite does not conclude from a query's `flag = 1`.
+    """
+    column = origin(flag) if isinstance(flag, ColumnClause) else None
+    if not isinstance(column, Column) or scope.is_in_schema:
+        return None
+    known = expressions_of(scope.compiler.dialect, column.table)
+    if scope.compiler.preparer.quote(column.name) not in known:
+        return None
+    sql = scope.sql(flag)
+    return f"({sql} = 1 AND {sql})"
+
+
+def parts_of(dialect: Dialect, index: Index, condition: Element) -> IndexParts:
+    """Compile the keys of an index, and a condition or None."""
+    listed = ", ".join(sql_in_index(dialect, each) for each in index.expressions)
+    keys = IndexParts.parse(f"({listed}\n)").keys if listed else []  # a `text()` may have several
+    return IndexParts(keys, None if condition is None else sql_in_index(dialect, condition))

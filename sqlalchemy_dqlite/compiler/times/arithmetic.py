@@ -1,0 +1,155 @@
+"""Computes with dates, times and intervals, whose texts SQLite would take for their years.
+
+A computation turns each operand into microseconds, and only its result back into a text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sqlalchemy import ScalarSelect, types
+from sqlalchemy.exc import CompileError
+
+from ...types.colspecs import stored_type
+from ..inference.aggregates import aggregate
+from ..inference.elements import ARITHMETIC, Element, bare, call_of, operands_of, origin
+from ..inference.kinds import DATE, DATETIME, INTEGER, INTERVAL, NUMBERS, TIME, UNTYPED, Kind
+from ..inference.scope import Scope
+from .microseconds import (
+    DAY,
+    SECOND,
+    from_text,
+    remainder,
+    rounded,
+    seconds_of_number,
+    seconds_of_text,
+    to_text,
+)
+
+#: PostgreSQL has these for numbers, and not for intervals.
+NUMERIC_FUNCTIONS = {"abs", "ceil", "ceiling", "floor", "round", "sign", "total", "trunc"}
+
+
+def result_kind(scope: Scope, element: Element) -> Kind | None:
+    """Return the kind of an operator's or aggregate's result, if this module compiles it.
+
+    For `sqlite+dqlite://` that is only a time plus or minus an interval.
+    """
+    kind = scope.inference.computed(element)
+    if kind is None or (kind is INTERVAL and scope.options.get("as_numbers")):
+        return None
+    if not scope.is_like_file:
+        return kind
+    is_shift = kind in (DATETIME, TIME) and INTERVAL in map(scope.kind, operands_of(element))
+    return kind if is_shift else None
+
+
+def computation(scope: Scope, element: Element) -> str | None:
+    """Compile an operator or aggregate that computes with times.
+
+    Raises `CompileError` for operands that SQLite would misread, and whose meaning is not known.
+    """
+    kind = result_kind(scope, element)
+    if kind is None:
+        if not (scope.is_like_file or scope.options.get("as_numbers")):
+            _refuse_misread(scope, element)
+        return None
+    number = microseconds(scope, element)
+    return f"({number} / {DAY})" if kind is INTEGER else to_text(number, kind)
+
+
+def keep_numbers(scope: Scope, values: Sequence[Element], *, needs_number: bool = False) -> None:
+    """Keep SQLite's arithmetic in this scope, if a difference of times meets a number.
+
+    PostgreSQL refuses `ended - began > 60`. So the program means years, or stores Unix seconds.
+    Raises `CompileError` if a subquery has made an interval of the difference already.
+    """
+    lengths = [each for each in values if scope.kind(each) is INTERVAL]
+    if not lengths or not (needs_number or NUMBERS & {*map(scope.kind, values)}):
+        return
+    for each in map(bare, lengths):
+        source = origin(each)
+        if source is not each and not isinstance(each, ScalarSelect) and result_kind(scope, source):
+            raise CompileError(
+                f"cannot use the interval {each} as a number: compare it with a timedelta, or use"
+                ' extract("epoch", ...). If the times are stored as numbers, cast their difference'
+                " to Integer in the subquery"
+            )
+    scope.options["as_numbers"] = True
+
+
+def microseconds(scope: Scope, element: Element) -> str:
+    """Compile a time as microseconds since 1970, or an interval or days as a length."""
+    element = bare(element)
+    if scope.inference.computed(element):
+        return _compute(scope, element)
+
+    name, arguments = call_of(element)
+    if name == "coalesce":  # else each level of nesting would multiply the SQL
+        return f"coalesce({', '.join(microseconds(scope, each) for each in arguments)})"
+
+    text, kind = scope.operand(element), scope.kind(element)
+    if kind is INTEGER:
+        return f"({text} * {DAY})"
+    if text == "CURRENT_TIMESTAMP":
+        return f"(unixepoch({text}) * {SECOND})"
+    if isinstance(element, ScalarSelect):  # run it once
+        return f"(SELECT {from_text('value', kind)} FROM (SELECT {text} AS value))"  # noqa: S608
+    return from_text(text, kind)
+
+
+def whole_seconds(scope: Scope, time: Element) -> str:
+    """Compile a time as the arguments of one of SQLite's date functions."""
+    if scope.inference.computed(bare(time)):
+        return seconds_of_number(microseconds(scope, time))
+    return seconds_of_text(scope.sql(time))
+
+
+def witness(scope: Scope, time: Element) -> str:
+    """Compile the shortest SQL that is NULL only if a time is."""
+    return (
+        microseconds(scope, time) if scope.inference.computed(bare(time)) else scope.operand(time)
+    )
+
+
+def _compute(scope: Scope, element: Element) -> str:
+    operands = operands_of(element)
+    if not operands:
+        total = aggregate(scope, element, lambda value: microseconds(scope, value))
+        return total if call_of(element)[0] == "sum" else rounded(total)
+    if len(operands) == 1:
+        return f"(-{microseconds(scope, operands[0])})"
+
+    sign = ARITHMETIC[element.operator]
+    if sign in "*/":
+        factors = (
+            microseconds(scope, each)
+            if scope.kind(each) is INTERVAL
+            else f"({scope.operand(each)} + 0.0)"
+            for each in operands
+        )
+        return rounded(f" {sign} ".join(factors))
+    total = f"({f' {sign} '.join(microseconds(scope, each) for each in operands)})"
+    return remainder(total, DAY) if scope.inference.computed(element) is TIME else total
+
+
+def _refuse_misread(scope: Scope, element: Element) -> None:
+    operands = operands_of(element)
+    kinds = [*map(scope.kind, operands)]
+    sign = ARITHMETIC.get(element.operator) if operands else None
+    if (sign, kinds) == ("-", [DATE, UNTYPED]) or (sign, {*kinds}) == ("+", {DATE, UNTYPED}):
+        raise CompileError(
+            f"cannot tell whether {operands[kinds.index(UNTYPED)]} is a number of days or a date:"
+            " give it a type, as with cast(..., Integer) or type_=Date"
+        )
+    # A difference is an interval too, even of times whose format is not known here.
+    if not operands or INTERVAL not in map(scope.kind, (element, *operands)):
+        return
+    stored = [stored_type(each.type, scope.compiler.dialect) for each in operands]
+    if any(isinstance(each, types.DateTime | types.Time) for each in stored):
+        named = f" {sign} ".join(repr(each.type) for each in operands)
+        raise CompileError(
+            f"cannot compute {named}. An interval can be added to a time in SQLAlchemy's own"
+            " format, and be multiplied or divided by a number. For other results, use"
+            ' extract("epoch", ...) or SQLite\'s date functions'
+        )

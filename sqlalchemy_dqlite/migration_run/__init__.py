@@ -1,1 +1,0 @@
-"""Runs migrations: their lock, their transactions, and the checks of foreign keys."""

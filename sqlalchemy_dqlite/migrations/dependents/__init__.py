@@ -1,0 +1,1 @@
+"""Views, triggers and indexes that depend on a changed table."""

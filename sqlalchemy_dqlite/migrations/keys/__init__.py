@@ -1,0 +1,1 @@
+"""Foreign keys during a migration."""

@@ -1,0 +1,1 @@
+"""A run: its lock, its transactions and its other connections."""

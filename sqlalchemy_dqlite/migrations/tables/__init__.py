@@ -1,0 +1,1 @@
+"""Changes one table, in place or by a rebuild."""

@@ -1,0 +1,82 @@
+"""Decides which columns have the mark for UTC after a change, and checks it in offline scripts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy import BindParameter
+from sqlalchemy.sql import visitors
+
+from dqlite_dbapi.sql.ddl import UTC_MARK, Column, Definition
+from dqlite_dbapi.sql.identifiers import literal
+from dqlite_dbapi.sql.names import scan
+
+from ...types.times import has_other_zone
+
+if TYPE_CHECKING:
+    from ...common.typing_aliases import DialectArg
+
+_FAILURE = (
+    " has times of an unknown zone, and this script needs UTC. Run the revision without --sql, or"
+    " write the script with timezone=utc in the URL if the times are UTC, else timezone=naive"
+)
+
+
+def takes_marks(dialect: DialectArg, table: Definition) -> bool:
+    """Whether further time columns of a table are marked.
+
+    Beside a column without the mark they are not: Python cannot subtract naive from aware times.
+    """
+    if dialect.timezone is not None:
+        return bool(dialect.timezone == "utc")
+    return all(each.is_utc for each in table.columns if each.is_time and each.source is not None)
+
+
+def retype(dialect: DialectArg, table: Definition, old: Column, new: Column, using: object) -> None:
+    """Set the mark of a column that gets the type of `new`.
+
+    Stored times become UTC only if the revision converts them, or if the URL says that they are.
+    """
+    if new.is_utc:
+        is_known = dialect.timezone == "utc" or using is not None
+        if is_known or (not old.is_time and takes_marks(dialect, table)):
+            old.gap = UTC_MARK
+    elif old.is_time and new.is_time and using is not None:  # also with `timezone=naive`
+        old.gap = UTC_MARK
+    elif old.is_utc and not new.is_time:
+        old.gap = " "
+
+
+def settle_new_columns(dialect: DialectArg, table: Definition) -> None:
+    """Take the mark from the added columns, if their neighbours lack it."""
+    if not takes_marks(dialect, table):
+        for column in table.columns:
+            if column.source is None and column.is_utc:
+                column.gap = " "
+
+
+def guard(table: str, columns: Collection[str] | None = None) -> str:
+    """Return a statement for a script that fails if time columns of a table lack the mark."""
+    listed = "" if columns is None else f" AND c.name IN ({', '.join(map(literal, columns))})"
+    return (
+        f"SELECT json_extract('0', t.name || '.' || c.name || {literal(_FAILURE)})\n"
+        "FROM sqlite_master AS t, pragma_table_xinfo(t.name) AS c\n"
+        f"WHERE t.type = 'table' AND t.name = {literal(table)} COLLATE NOCASE{listed}\n"
+        "AND (c.type LIKE 'datetime%' OR c.type LIKE 'timestamp%')\n"
+        "AND replace(t.sql, '\"', '') NOT GLOB '*[^A-Za-z0-9_]'"
+        " || replace(c.name, '\"', '') || ' /[*] UTC [*]/*'"
+    )
+
+
+def guards_of_values(dialect: DialectArg, statement: Any) -> Iterator[str]:
+    """Yield the guards that a script needs because it converts a statement's times to UTC."""
+    if dialect.timezone is not None:
+        return
+    compiled = statement.compile(dialect=dialect)
+    # `bulk_insert` and `inline_literal` make parameters that are always written as literals.
+    binds = (each for each in visitors.iterate(statement) if isinstance(each, BindParameter))
+    given = (*compiled.params.values(), *(each.value for each in binds))
+    lists = (each if isinstance(each, list | tuple) else [each] for each in given)
+    if any(has_other_zone(value) for each in lists for value in each):
+        yield from map(guard, sorted(scan(compiled.string).tables))

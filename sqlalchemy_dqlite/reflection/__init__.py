@@ -1,0 +1,1 @@
+"""Reads tables and indexes for the inspector."""

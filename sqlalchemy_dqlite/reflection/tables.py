@@ -1,0 +1,148 @@
+"""Adds to reflection what SQLAlchemy's regular expressions miss in a stored CREATE TABLE.
+
+Those are the expressions of computed columns, and keys that are declared within a column: the only
+form in which `ALTER TABLE ADD COLUMN` can add one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy.engine import Connection, reflection
+
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
+from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
+from dqlite_dbapi.sql.rounding import without_rounding
+from dqlite_dbapi.sql.virtual_tables import TableKinds
+
+from .indexes import IndexReflection
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine.interfaces import ReflectedColumn
+
+_IS_VIRTUAL = "type = 'table' AND ifnull(rootpage, 0) = 0"
+
+
+class DqliteReflection(IndexReflection):
+    """Completes SQLAlchemy's reflection from the stored definition of a table."""
+
+    @reflection.cache
+    def get_columns(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> list[ReflectedColumn]:
+        """List columns, each computed one with exactly its expression."""
+        columns: list[ReflectedColumn] = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        computed = {each["name"]: each["computed"] for each in columns if "computed" in each}
+        if computed:
+            sql = self._get_table_sql(connection, table_name, schema=schema, **kw)
+            for name, expression in _expressions(sql):
+                computed[name]["sqltext"] = without_rounding(expression)
+        return columns
+
+    @reflection.cache
+    def get_foreign_keys(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """List foreign keys, with the name and the options of `column REFERENCES ...`."""
+        reflected = super().get_foreign_keys(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        keys = [dict(key) for key in reflected]
+        bare = [key for key in keys if key["name"] is None and not key["options"]]
+        named = {key["name"] for key in keys} - {None}
+
+        stored = self._clauses("FOREIGN", connection, table_name, schema, kw) if bare else []
+        for clause, column in stored:
+            names = [*map(fold, columns_of(clause, column)), fold(clause.parent[0])]
+            if clause.name in named:
+                continue
+            for key in bare:
+                if [*map(fold, key["constrained_columns"]), fold(key["referred_table"])] == names:
+                    key.update(name=clause.name, options=_options(clause))
+                    bare.remove(key)
+                    break
+        return keys
+
+    @reflection.cache
+    def get_unique_constraints(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """List UNIQUE constraints, including those like `mail VARCHAR(80) UNIQUE`."""
+        reflected = super().get_unique_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        keys = [dict(key) for key in reflected]
+        for clause, column in self._clauses("UNIQUE", connection, table_name, schema, kw):
+            if column is None:
+                continue
+            existing = next((key for key in keys if key["column_names"] == [column.name]), None)
+            if existing is None:
+                keys.append({"name": clause.name, "column_names": [column.name]})
+            elif existing["name"] is None:
+                existing["name"] = clause.name
+        return keys
+
+    @reflection.cache
+    def get_check_constraints(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """List CHECK constraints as the program wrote them, without our rounding of decimals."""
+        reflected = super().get_check_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        return [{**each, "sqltext": without_rounding(each["sqltext"])} for each in reflected]
+
+    @reflection.cache
+    def get_table_names(
+        self, connection: Connection, schema: str | None = None, *args: Any, **kw: Any
+    ) -> list[str]:
+        """List tables, without the shadow tables that hold the data of virtual tables.
+
+        They are written through their virtual table, and dropped with it.
+        """
+        names = super().get_table_names(connection, schema, *args, **kw)  # type: ignore[no-untyped-call]
+        shadows = table_kinds(connection, schema).shadows
+        return [name for name in names if fold(name) not in shadows]
+
+    def _clauses(
+        self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
+    ) -> list[tuple[Clause, Column | None]]:
+        """Return the constraints of one kind, each with the column that declares it, if any."""
+        sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
+        word = "REFERENCES" if kind == "FOREIGN" else kind
+        if not sql.startswith("CREATE TABLE") or word not in sql.upper():
+            return []
+        return list(Definition.parse(table, sql).clauses(kind))
+
+
+def table_kinds(connection: Connection, schema: str | None) -> TableKinds:
+    """Return the virtual tables of a schema, and their shadow tables."""
+    prefix = quoted(schema or "main")
+    master = f"{prefix}.sqlite_master"
+    # Of other tables only the names matter, and only if they could be shadow tables.
+    query = (
+        f"SELECT name, CASE WHEN {_IS_VIRTUAL} THEN sql ELSE '' END FROM {master}"  # noqa: S608
+        f" WHERE type = 'table' AND EXISTS (SELECT 1 FROM {master} WHERE {_IS_VIRTUAL})"
+    )
+    tables = [(name, sql) for name, sql in connection.exec_driver_sql(query)]
+    return TableKinds.of(tables, lambda: connection.exec_driver_sql(f"PRAGMA {prefix}.table_list"))
+
+
+def _expressions(sql: str) -> Iterator[tuple[str, str]]:
+    """Yield the computed columns of a CREATE TABLE, each with its expression as it is written."""
+    for item in items(next(parentheses(single_tokens(sql)))):
+        for number, token in enumerate(item):
+            if token.upper == "AS" and token.depth == item[0].depth:
+                inner = next(parentheses(item[number:]))
+                yield unquoted(item[0]), sql[inner[0].start : inner[-1].end]
+
+
+def _options(key: Clause) -> dict[str, Any]:
+    """The actions and the time of the check of a foreign key, as SQLAlchemy lists them."""
+    words = [*(token.upper for token in key.body), "", ""]
+    options: dict[str, Any] = {}
+    for number, word in enumerate(words):
+        if word in ("DELETE", "UPDATE") and words[number + 1] != "NO":
+            size = 2 if words[number + 1] == "SET" else 1
+            options[f"on{word.lower()}"] = " ".join(words[number + 1 : number + 1 + size])
+        elif word == "DEFERRABLE":
+            options["deferrable"] = words[number - 1] != "NOT"
+            if words[number + 1] == "INITIALLY":
+                options["initially"] = words[number + 2]
+    return options

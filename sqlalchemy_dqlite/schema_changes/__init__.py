@@ -1,1 +1,0 @@
-"""Implements Alembic's schema operations: batch mode, ALTER TABLE, and autogenerate."""

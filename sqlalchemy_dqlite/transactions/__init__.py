@@ -1,0 +1,1 @@
+"""Connections: their transactions, the pool, retries and locks."""

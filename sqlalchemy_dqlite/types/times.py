@@ -1,0 +1,124 @@
+"""Keeps the instant of an aware time, and the meaning of each stored one.
+
+The dialect declares a time column as `at /* UTC */ DATETIME`. The digits in a column without that
+mark are in a zone that only the user knows, and names with the URL's option `timezone`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime, time, timedelta
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy.dialects import sqlite
+
+from dqlite_dbapi import DataError
+
+from ..common import internals
+
+if TYPE_CHECKING:
+    from ..common.typing_aliases import DialectArg
+
+_Processor = Callable[[Any], Any]
+#: Stands for the driver's type of a result column whose times are in an unknown zone.
+UNKNOWN_ZONE = object()
+
+
+class OffsetTime(str):
+    """The text of a time in another zone than UTC. Its column decides which digits are stored."""
+
+    __slots__ = ("local", "utc")
+    local: str
+    utc: str
+
+
+class DateTime(sqlite.DATETIME):
+    """Stores an aware time in UTC, and a naive one as it is."""
+
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
+        """Return the function that converts a datetime for storing."""
+        store: _Processor = super().bind_processor(dialect)  # type: ignore[assignment]
+        is_iso = internals.storage_format(self) == internals.storage_format(sqlite.DATETIME)
+        zone = dialect.timezone
+
+        def process(value: Any) -> object:
+            if type(value) is datetime and value.tzinfo is None and is_iso:
+                return value.isoformat(" ", "microseconds")  # the same text, in half the time
+            if zone == "utc" or not has_other_zone(value):
+                return store(naive_utc(value))
+            utc, local = store(naive_utc(value)), store(value)
+            text = OffsetTime(local if zone == "naive" else utc)  # as a literal
+            text.utc, text.local = utc, local
+            return text
+
+        return process
+
+    def result_processor(self, dialect: DialectArg, coltype: object) -> _Processor:
+        """Return the function that converts a stored text."""
+        parse: Any = super().result_processor(dialect, coltype)
+
+        def parse_text(value: object) -> object:
+            # With `detect_types`, the driver has made a datetime.
+            return parse(value) if isinstance(value, str) else value
+
+        read = parse_text if dialect.native_datetime else parse
+        if self.timezone and dialect.timezone != "naive" and coltype is not UNKNOWN_ZONE:
+            return lambda value: _aware_utc(read(value))
+        return read
+
+
+class Timestamp(DateTime):
+    """Leaves the format to the driver if the engine has `native_datetime`."""
+
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
+        """Return the function that converts a datetime for storing."""
+        if not dialect.native_datetime:
+            return super().bind_processor(dialect)
+        return naive_utc if dialect.timezone == "utc" else lambda value: value
+
+
+class Time(sqlite.TIME):
+    """Refuses to lose an offset."""
+
+    def bind_processor(self, dialect: DialectArg) -> _Processor:
+        """Return the function that converts a time for storing."""
+        store: _Processor = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
+        if not self.timezone or dialect.timezone == "naive":
+            return store
+
+        def process(value: object) -> object:
+            if isinstance(value, time) and value.utcoffset():
+                raise DataError(
+                    f"Time(timezone=True) cannot store the offset of {value}",
+                    hint="convert the time to UTC, or store its zone in a column of its own",
+                )
+            return store(value)
+
+        return process
+
+
+def is_aware(value: object) -> bool:
+    """Whether a value is a datetime with an offset."""
+    return isinstance(value, datetime) and value.utcoffset() is not None
+
+
+def has_other_zone(value: Any) -> bool:
+    """Whether a value is a datetime in a zone other than UTC. London counts in winter too."""
+    if not is_aware(value):
+        return False
+    if value.utcoffset():
+        return True
+    return bool(value.tzname() != "UTC" and value.tzinfo.utcoffset(None) != timedelta(0))
+
+
+def naive_utc(value: Any) -> Any:
+    """Return an aware datetime in UTC and without its zone, and any other value as it is."""
+    return value.astimezone(UTC).replace(tzinfo=None) if is_aware(value) else value
+
+
+def _aware_utc(value: object) -> object:
+    if not isinstance(value, datetime):
+        return value
+    if value.tzinfo is None:  # `replace` takes three times as long
+        return datetime.combine(value, value.time(), UTC)
+    return value.astimezone(UTC)

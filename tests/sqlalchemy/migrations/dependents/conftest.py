@@ -1,0 +1,8 @@
+"""These tests use only the blocking dialect, unless they name others."""
+
+import pytest
+
+
+@pytest.fixture
+def scheme():
+    return "dqlite"
