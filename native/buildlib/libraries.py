@@ -132,6 +132,21 @@ def compile_engine(engine: Engine) -> Compiled:
     )
 
 
+def child_rows_arguments(engine: Engine) -> list[str]:
+    """Return the arguments that link our guard into SQLite; none for a prebuilt SQLite."""
+    if engine.prebuilt:
+        return []
+    guard = ADDITIONS / "child_rows.c"
+    names = re.findall(r"^REPLACED\((\w+)\);", guard.read_text(encoding="utf-8"), re.M)
+    includes = next(each.includes for each in engine.sources if each.pin is SQLITE)
+    return [
+        *(*FLAGS, *SQLITE.flags.split(), "-fno-lto"),
+        *(f"-isystem{each}" for each in includes),
+        *(f"-Wl,--wrap={name}" for name in names),
+        str(guard),
+    ]
+
+
 def _prebuilt_arguments(engine: Engine) -> list[str]:
     if not engine.prebuilt:
         return []

@@ -1,15 +1,16 @@
-"""Checks a build: each module must load, and unpinned sources must pass a smoke test."""
+"""Checks a build: modules must load and guard child rows, and unpinned sources pass a trial."""
 
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from buildlib.toolchain import HELP, BuildError, is_cross_build, is_sanitized, log, run
+from buildlib.toolchain import HELP, BuildError, compiler, is_cross_build, is_sanitized, log, run
 
 TRIAL = Path("native/trial")
 PACKAGES = ("dqlite_dbapi", "native/dqlite_node")  #: what the smoke test imports
@@ -28,6 +29,23 @@ def check_loads(module: Path) -> None:
             f"{module.name} was built, but cannot be loaded ({reason}): check CC, CFLAGS and"
             " LDFLAGS; libdqlite needs optimisation, at least -Og"
         ) from None
+
+
+def check_child_rows(arguments: list[str]) -> None:
+    """Raise BuildError unless our guard for child rows works in the SQLite of these arguments."""
+    if is_cross_build() or is_sanitized():
+        return
+    flags = shlex.split(" ".join(os.environ.get(name, "") for name in ("CFLAGS", "LDFLAGS")))
+    with tempfile.TemporaryDirectory() as folder:
+        program = Path(folder, "child_rows")
+        try:
+            run(*compiler(), *flags, TRIAL / "child_rows.c", *arguments, "-o", program)
+            run(program)
+        except BuildError as error:
+            raise BuildError(
+                "this SQLite's private functions do not fit native/libdqlite/child_rows.c, so"
+                f" members could lose child rows: build with the pinned SQLite ({HELP})\n{error}"
+            ) from None
 
 
 def run_smoke_test(module: Path, untested: str) -> None:

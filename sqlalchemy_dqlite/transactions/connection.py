@@ -7,7 +7,7 @@ call of `rollback()` on one that has already ended.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -18,14 +18,13 @@ from sqlalchemy.sql.ddl import SchemaDropper
 from dqlite_dbapi import Error
 
 from ..common import internals
+from .drop_all import dropping_cycles
 from .mode import choices_of, choose, state_of
 from .pool_return import needs_rollback
 from .table_checks import checking_at_once
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.control import Control
-
-    from ..common.typing_aliases import Driver
 
 
 #: Whether a checkout is for a `Connection`, and not for `raw_connection()`.
@@ -159,17 +158,10 @@ class Connection(engine.Connection):
 
     def _run_ddl_visitor(self, visitorcallable: Any, element: Any, **kwargs: Any) -> None:
         visitor = checking_at_once(visitorcallable, element)
-        if not (isinstance(element, MetaData) and issubclass(visitorcallable, SchemaDropper)):
-            super()._run_ddl_visitor(visitor, element, **kwargs)
-            return
-
-        chosen = kwargs.get("tables")
-        tables = element.tables.values() if chosen is None else chosen
-        if isinstance(tables, Iterator):
-            tables = kwargs["tables"] = list(tables)
-        names = [(self.schema_for_object(table) or "", table.name) for table in tables]
-        driver = cast("Driver", self.connection.dbapi_connection)
-        with driver.control.dropping_together(names):
+        drops_all = isinstance(element, MetaData) and issubclass(visitorcallable, SchemaDropper)
+        if drops_all and kwargs.get("tables") is not None:
+            kwargs["tables"] = list(kwargs["tables"])  # which may be an iterator
+        with dropping_cycles(self, element, kwargs.get("tables")) if drops_all else nullcontext():
             super()._run_ddl_visitor(visitor, element, **kwargs)
 
     def _autobegin(self) -> None:

@@ -88,23 +88,27 @@ def test_table_or_literal_named_like_an_overridden_function_is_allowed(members, 
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
-def test_replace_and_drop_table_keep_child_rows(members, database, first):
-    with closing(connect(members, database, autocommit=True)) as connection:
-        connection.executescript("""
-            CREATE TABLE p (id INTEGER PRIMARY KEY ON CONFLICT REPLACE, up REFERENCES p);
+def test_child_rows_stay_through_a_change_to_a_plain_leader(database, first):
+    replaces = ["INSERT INTO p VALUES (2, 1)", "REPLACE INTO p VALUES (2, 1)"]
+    with (
+        beside_plain() as cluster,
+        closing(connect(cluster.addresses, database, autocommit=True)) as connection,
+        Client(cluster.addresses) as client,
+    ):
+        connection.executescript(f"""
+            CREATE TABLE p (id INTEGER PRIMARY KEY ON CONFLICT REPLACE, up);
             CREATE TABLE c (p REFERENCES p ON DELETE CASCADE);
-            INSERT INTO p VALUES (1, NULL), (2, 1); INSERT INTO c VALUES (2);
+            CREATE TABLE tree (id INTEGER PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE);
+            INSERT INTO p VALUES (1, NULL), (2, 1); INSERT INTO c VALUES (2); {";".join(replaces)}
         """)
+        client.transfer(cluster.members[1].id)
 
-    with closing(connect(members, database, autocommit=True)) as connection:
-        connection.executor.replacing.names.clear()  # as in another process
-        connection.executor.session.drop()
         connection.execute(first)
-        for sql in "INSERT INTO p VALUES (2, 1)", "REPLACE INTO p VALUES (2, 1)", "DROP TABLE p":
-            with pytest.raises(IntegrityError, match="rows of c refer to it"):
+        for sql in *replaces, "DROP TABLE p":
+            with pytest.raises(NotSupportedError, match="p: c refers to it"):
                 connection.execute(sql)
-        connection.executemany("REPLACE INTO p VALUES (?, 1)", [(3,), (3,), (4,)])
-        connection.commit()
-        assert connection.execute("DELETE FROM c").rowcount == 1
-        connection.execute("DROP TABLE p")
-        assert connection.execute("PRAGMA foreign_keys").fetchone() == (1,)
+        with pytest.raises(NotSupportedError, match="p: c refers to it"):
+            connection.executescript(f"DROP TABLE tree; {replaces[1]}")
+        assert connection.server.address == cluster.addresses[1]
+        assert connection.execute("SELECT * FROM c").fetchall() == [(2,)]
+        connection.executescript("DROP TABLE c; DROP TABLE p")

@@ -6,7 +6,7 @@ from collections.abc import Hashable
 
 from sqlalchemy.engine import Dialect
 
-from dqlite_dbapi.core.control import KEYS_AS_DEFAULT, Control, Steps, keys_pragma
+from dqlite_dbapi.core.control import Control, Steps
 from dqlite_dbapi.errors import IntegrityError
 from dqlite_dbapi.sql import Kind, Statement
 from dqlite_dbapi.sql.names import scan
@@ -37,8 +37,6 @@ class ForeignKeyGuard:
         self.are_enforced: bool | None = None  #: outside of migrations; None until `read_setting`
         self.are_wanted = False  #: between the migration's transactions
         self.are_on = False  #: the current value, first read from the server
-        #: Whether the program has set `are_enforced` itself, and the same for `are_wanted`.
-        self._is_chosen = self._is_chosen_now = False
         #: A revision's PRAGMA that differs from `are_enforced`; and that of an earlier revision,
         #: unless the current one has its own.
         self._last_pragma: bool | None = None
@@ -55,19 +53,12 @@ class ForeignKeyGuard:
             self.are_enforced = is_on
             self.are_on = is_on
             self.are_wanted = is_on
-            self._is_chosen = self._is_chosen_now = self._control.has_chosen_keys
 
     def switch(self, *, on: bool) -> Steps[None]:
         """Set `PRAGMA foreign_keys`. No transaction may be open."""
-        if on != self.are_on or (on and self._is_chosen_now != self._control.has_chosen_keys):
+        if on != self.are_on:
             self.are_on = on
-            yield from self._control.set_pragma(keys_pragma(on=on, is_chosen=self._is_chosen_now))
-
-    def note_choice(self, pragma: Statement, *, is_lasting: bool) -> None:
-        """Record the program's PRAGMA; `is_lasting`: it is not for one revision only."""
-        self._is_chosen_now = pragma.request != KEYS_AS_DEFAULT.request
-        if is_lasting:
-            self._is_chosen = self._is_chosen_now
+            yield from self._control.set_pragma(f"PRAGMA foreign_keys = {on:d}")
 
     def note_pragma(self, *, is_ignored_by_sqlite: bool) -> None:
         """Record that a revision has set `are_wanted`. Only an OFF counts if SQLite ignores it."""
@@ -78,7 +69,6 @@ class ForeignKeyGuard:
     def begin_revision(self) -> None:
         """Check keys as if the revision ran alone, but remember the PRAGMA of an earlier one."""
         self.are_wanted = bool(self.are_enforced)
-        self._is_chosen_now = self._is_chosen
         self._inherited = self._last_pragma
         self._warned.clear()
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.core.control import KEYS_AS_DEFAULT
 from dqlite_dbapi.sql import Kind, Statement, classify, split
 
 from .foreign_keys import picks_its_rows
@@ -31,7 +30,7 @@ class OfflineKeys:
         self.is_in_block = False  #: whether an `autocommit_block()` is being written
         self._write = write
         self._current: str | None = None  # the PRAGMA in effect, if that is known
-        self._final = {None: KEYS_AS_DEFAULT.text, True: _ON, False: _OFF}[option]
+        self._final = _OFF if option is False else _ON
         self._usual = self._final if option or default else _OFF
         self._requested: str | None = None  # by the current revision
         self._is_unclear = False  # whether an earlier revision has asked for an unusual value
@@ -84,7 +83,7 @@ class OfflineKeys:
         if statement.written is None:
             return None
         if self._requested is None and self._is_unclear:
-            return KEYS_AS_DEFAULT.text if picks_its_rows(statement) else _OFF
+            return _ON if picks_its_rows(statement) else _OFF
         return self._requested or self._usual
 
     def _switch(self, pragma: str) -> None:

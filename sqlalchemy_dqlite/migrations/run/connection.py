@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
 
-from dqlite_dbapi.core.control import Steps, keys_pragma
+from dqlite_dbapi.core.control import Steps
 from dqlite_dbapi.errors import Error
 
 from ...common import internals
@@ -132,8 +132,7 @@ def _reset(raw: RawDriver, supervisor: MigrationSupervisor, _: object) -> None:
         supervisor.should_detach = True
         steps.append(supervisor.after_end())
     if raw.options.enforces_keys and supervisor.keys.are_enforced is False:  # by env.py
-        pragma = keys_pragma(on=True, is_chosen=bool(raw.options.foreign_keys))
-        steps.append(raw.control.set_pragma(pragma))
+        steps.append(raw.control.set_pragma("PRAGMA foreign_keys = 1"))
 
     with suppress(Error):
         for each in steps:

@@ -248,7 +248,6 @@ class MigrationSupervisor(ABC):
 
         pragma = statement.pragma
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
-            self.keys.note_choice(statement, is_lasting=not self.transactions.is_running)
             yield from self._request_keys(on=pragma.is_on)
         elif self._ends_transaction(statement):
             yield from self._commit()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import sqlalchemy as sa
 
-from dqlite_dbapi.protocol.session import Session
 from tests.support.migrations import run_revisions
 
 metadata = sa.MetaData()
@@ -63,15 +62,15 @@ def test_the_scheme_of_the_engine_counts_and_not_that_of_the_variable(
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
 
 
-def test_drop_and_replace_are_refused_also_after_a_migration(make_engine):
+def test_drop_and_replace_keep_children_also_after_a_migration(make_engine):
     engine = fill(make_engine(pool_size=1))
     with engine.connect() as connection:
         run_revisions(connection, [lambda op: op.execute("PRAGMA foreign_keys = ON")])
+        connection.execute(REPLACE)
         connection.commit()
-
-    for job in products.drop, lambda connection: connection.execute(REPLACE):
-        with pytest.raises(sa.exc.IntegrityError, match="reviews refer"), engine.begin() as each:
-            job(each)
+    with pytest.raises(sa.exc.IntegrityError) as raised:
+        products.drop(engine)
+    assert "refer to products: drop that table first" in raised.value.orig.hint
     assert count_reviews(engine) == 1
 
 
@@ -84,46 +83,48 @@ def test_with_the_option_replace_cascades_also_after_a_migration(make_engine):
     assert count_reviews(engine) == 0
 
 
-@pytest.mark.parametrize("can_switch", [True, False])
-@pytest.mark.parametrize("level", ["SERIALIZABLE", "AUTOCOMMIT"])
-def test_drop_all_drops_rows_that_refer_to_each_other(make_engine, level, can_switch, monkeypatch):
-    monkeypatch.setattr(Session, "is_ours", can_switch)
-    engine = fill(make_engine(isolation_level=level))
+each_mode = pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"isolation_level": "SERIALIZABLE"},
+        {"isolation_level": "AUTOCOMMIT"},
+        {"suffix": "&autocommit=-1"},
+    ],
+    ids=str,
+)
+
+
+@each_mode
+def test_drop_all_drops_rows_that_refer_to_each_other(make_engine, options):
+    engine = fill(make_engine(**options))
     with engine.begin() as connection:
         connection.execute(reviews.insert(), {"id": 2, "product": 1, "answers": 1})
         connection.execute(products.update().values(best=2))
+    for _ in range(2):
+        metadata.drop_all(engine, iter([products, reviews]))
+        assert sa.inspect(engine).get_table_names() == []
+
+
+def test_keys_are_checked_at_once_again_after_drop_all(db):
+    with fill(db).begin() as connection:
         metadata.drop_all(connection)
-        assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
-    assert sa.inspect(engine).get_table_names() == []
+        metadata.create_all(connection)
+        with pytest.raises(sa.exc.IntegrityError):
+            connection.execute(reviews.insert(), {"product": 7})
 
 
-@pytest.mark.parametrize("can_switch", [True, False])
+@each_mode
 @pytest.mark.parametrize("parent", ["products", "reviews"])
 @pytest.mark.parametrize("action", ["CASCADE", "NO ACTION"])
-def test_drop_all_keeps_the_rows_of_other_tables(db, parent, action, can_switch, monkeypatch):
-    monkeypatch.setattr(Session, "is_ours", can_switch)
-    with fill(db).begin() as connection:
+def test_drop_all_keeps_the_rows_of_other_tables(make_engine, options, parent, action):
+    engine = fill(make_engine(**options))
+    with engine.begin() as connection:
         connection.exec_driver_sql(f"CREATE TABLE votes (a REFERENCES {parent} ON DELETE {action})")
         connection.exec_driver_sql("INSERT INTO votes VALUES (1)")
 
-    with pytest.raises(sa.exc.IntegrityError, match=r"refer to|FOREIGN KEY"):
-        metadata.drop_all(db)
-    assert count_reviews(db) == 1
-    with db.connect() as connection:
+    with pytest.raises(sa.exc.IntegrityError, match="FOREIGN KEY"):
+        metadata.drop_all(engine)
+    assert count_reviews(engine) == 1
+    with engine.connect() as connection:
         assert connection.exec_driver_sql("SELECT * FROM votes").all() == [(1,)]
-
-
-def test_drop_all_reads_the_keys_once(db, monkeypatch):
-    chain = sa.MetaData()
-    for number in range(10):
-        key = sa.ForeignKey(f"t{max(number - 1, 0)}.id", ondelete="CASCADE")
-        sa.Table(f"t{number}", chain, sa.Column("id", sa.Integer, key, primary_key=True))
-    chain.create_all(db)
-
-    sent = []
-    begin = Session._begin
-    monkeypatch.setattr(
-        Session, "_begin", lambda self, data: sent.append(data) or begin(self, data)
-    )
-    chain.drop_all(db)
-    assert sum(b"pragma_foreign_key_list" in each for each in sent) == 1

@@ -1,1 +1,0 @@
-"""Keeps DROP TABLE and REPLACE from deleting or changing the rows that refer to a table."""
