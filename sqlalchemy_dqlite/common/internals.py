@@ -316,17 +316,12 @@ def changed[T](element: T, /, **attributes: object) -> T:
     return copy
 
 
-def source_of(column: ColumnElement[Any]) -> ColumnElement[Any] | None:
-    """Return what the column of an alias or subquery stands for; of a UNION, the first part."""
-    return column._proxies[0] if column._proxies else None
-
-
-#: Returns all that such a column stands for: of a UNION, each part.
-sources_of: Callable[[ColumnElement[Any]], Sequence[ColumnElement[Any]]] = attrgetter("_proxies")
+#: Returns what the column of an alias or subquery stands for: of a UNION, each part.
+proxied_by: Callable[[ColumnElement[Any]], Sequence[ColumnElement[Any]]] = attrgetter("_proxies")
 
 
 def standing_for(name: str, sources: Sequence[ColumnElement[Any]]) -> ColumnElement[Any]:
-    """Return a subquery's column by its name, with the `sources_of` that it has there."""
+    """Return a subquery's column by its name, with what it stands for there."""
     column = sqlalchemy.column(name, sources[0].type if sources else None)
     column._proxies = list(sources)
     return column
@@ -375,6 +370,13 @@ def add_unsent_parameter(compiler: SQLCompiler, parameter: Any) -> str:
     return compiler.bind_names[copy]
 
 
+def with_other_type(parameter: Any, type_: TypeEngine[Any]) -> Any:
+    """Return an anonymous parameter once more, with a name and a type of its own."""
+    copy = parameter._clone()  # a cached statement finds it by its original
+    copy.type = type_
+    return copy
+
+
 def parameter_counts(context: Any) -> list[int]:
     """Return how many values an execution sends for each parameter of its compiled statement."""
     compiled, lists = context.compiled, context._expanded_parameters
@@ -401,10 +403,10 @@ def name_as_value(compiler: SQLCompiler, parameter: Any) -> str | None:
 
 
 def is_table_column(element: object) -> bool:
-    """Whether an element is a table's column, or stands for one in an alias or subquery."""
+    """Whether an element is a table's column, or stands for just one in an alias or subquery."""
     while isinstance(element, sqlalchemy.Column):
-        if not element._proxies:
-            return True
+        if len(element._proxies) != 1:
+            return not element._proxies
         element = element._proxies[0]
     return False
 

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from sqlalchemy import BindParameter, Cast, Column, ScalarSelect, Tuple
 from sqlalchemy.exc import CompileError
-from sqlalchemy.sql import operators, visitors
+from sqlalchemy.sql import operators
 
 from ...common import internals
-from ..inference.decimal_kinds import are_decimals
-from ..inference.elements import MIRRORED, Element, bare, call_of, origin
+from ..inference.elements import MIRRORED, Element, bare, call_of, origins_of
 from ..inference.kinds import DATE, DATETIME, ENUM, INTERVAL, NUMBERS, TIME, TIMES
 from ..inference.scope import Scope
 from ..numbers import decimal_comparisons
+from ..schema.indexes import condition_of
 from ..times import spellings
 from ..times.arithmetic import NUMERIC_FUNCTIONS, keep_numbers, microseconds, result_kind
 from . import enums, uuids
@@ -68,11 +68,27 @@ def comparison(scope: Scope, binary: Element) -> str | None:
     found = _compare(scope, left, sign, right)
     if found is None:
         return uuids.equality(scope, left, sign, right)
-    are_stored = all(_rank(scope, _without_cast(scope, x)) is _Rank.STORED for x in (left, right))
-    if are_stored and sign in ("<", ">", "!=") and scope.kind(left) in TIMES:
-        # The plain comparison is cheaper, excludes no right row, and may select a partial index.
-        return f"({_plain(scope, left, sign, right)} AND {found})"
+    if sign in ("<", ">", "!=") and (plain := _implied(scope, left, sign, right)):
+        return f"({plain} AND {found})"
     return str(found)
+
+
+def _implied(scope: Scope, left: Element, sign: str, right: Element) -> _Comparison | None:
+    """Return a plain comparison that excludes no right row, if it is worth adding.
+
+    That of two stored times is cheaper. Others select a partial index that has the same words.
+    """
+    kind = scope.kind(left)
+    if kind in TIMES and all(
+        _rank(scope, _without_cast(scope, each)) is _Rank.STORED for each in (left, right)
+    ):
+        return _plain(scope, left, sign, right)
+    if scope.is_in_schema or not _is_in_index(left, sign):
+        return None
+    if kind in TIMES:
+        return _plain(scope, left, sign, right) if isinstance(right, BindParameter) else None
+    bound = None if kind is ENUM else decimal_comparisons.loose_bound(scope, left, sign, right)
+    return None if bound is None else _plain(scope, left, sign, bound)
 
 
 def between(scope: Scope, binary: Element) -> str | None:
@@ -81,7 +97,7 @@ def between(scope: Scope, binary: Element) -> str | None:
     above, below = _compare(scope, value, ">=", low), _compare(scope, value, "<=", high)
     if not (above or below):
         return None
-    if scope.kind(value) is not ENUM and _is_in_index(scope, (value,), "BETWEEN"):
+    if scope.kind(value) is not ENUM and scope.is_in_index:
         return None
     above = above or _plain(scope, value, ">=", low)
     below = below or _plain(scope, value, "<=", high)
@@ -96,7 +112,7 @@ def membership(scope: Scope, binary: Element) -> str | None:
     value, items = bare(binary.left), bare(binary.right)
     kinds = {scope.kind(value), scope.kind(items)}
     sign = "IN" if binary.operator is operators.in_op else "NOT IN"
-    if _compares_decimals(scope, (value,), sign):
+    if _compares_decimals(scope, value):
         return decimal_comparisons.membership(scope, value, sign, items)
     if scope.is_like_file or kinds not in _SPELLED:
         return uuids.membership(scope, value, sign, items)
@@ -108,7 +124,7 @@ def membership(scope: Scope, binary: Element) -> str | None:
         return f"{found} {sign} {spellings.normalized_rows(scope.sql(items))}"
     if not isinstance(items, BindParameter) or not items.expanding:
         return None
-    if scope.is_in_schema or _is_in_index(scope, (value,), sign):  # a schema takes no subquery
+    if scope.is_in_schema:  # a schema takes no subquery
         return None
     return f"{scope.operand(value)} {sign} {spellings.all_in_list(scope, items)}"
 
@@ -129,16 +145,14 @@ def _compare(scope: Scope, left: Element, sign: str, right: Element) -> _Compari
     elif INTERVAL in kinds and not scope.is_like_file:
         _refuse_length_beside_number(scope, left, right)
         keep_numbers(scope, (left, right))
-    elif _compares_decimals(scope, (left, right), sign):
+    elif _compares_decimals(scope, left, right):
         parts = decimal_comparisons.compare(scope, left, sign, right)
         return None if parts is None else _Comparison(*parts)
     return None
 
 
-def _compares_decimals(scope: Scope, sides: Sequence[Element], sign: str) -> bool:
-    if not are_decimals(scope, sides) or scope.is_in_schema:
-        return False
-    return not _is_in_index(scope, sides, sign)
+def _compares_decimals(scope: Scope, *sides: Element) -> bool:
+    return scope.are_decimals(*sides) and not scope.is_in_schema
 
 
 def _refuse_length_beside_number(scope: Scope, *sides: Element) -> None:
@@ -157,7 +171,7 @@ def _compare_times(scope: Scope, left: Element, sign: str, right: Element) -> _C
     ranks = _rank(scope, left), _rank(scope, right)
     if scope.is_like_file and _Rank.COMPUTED not in ranks:
         return None
-    if _Rank.CLOCK not in ranks and _is_in_index(scope, (left, right), sign):
+    if _Rank.CLOCK not in ranks and scope.is_in_index:
         return None
 
     # No index serves two values of one row, nor two values that are not stored.
@@ -211,11 +225,14 @@ def _rank(scope: Scope, time: Element) -> _Rank:
         return _Rank.PARAMETER
     if isinstance(time, spellings.CLOCKS):
         return _Rank.CLOCK
-    source = origin(time)
-    is_cast = isinstance(source, Cast) and _converts(scope, source)
-    if is_cast or result_kind(scope, source) or call_of(source)[0] == "date_trunc":
+    if all(_is_computed(scope, each) for each in origins_of(time)):
         return _Rank.COMPUTED
     return _Rank.STORED_DATE if scope.kind(time) is DATE else _Rank.STORED
+
+
+def _is_computed(scope: Scope, time: Element) -> bool:
+    is_cast = isinstance(time, Cast) and _converts(scope, time)
+    return bool(is_cast or result_kind(scope, time) or call_of(time)[0] == "date_trunc")
 
 
 def _compare_rows(
@@ -272,14 +289,12 @@ def _plain_field(scope: Scope, value: Element, bound: Element) -> _Field:
     return _Field(left, right, left, right)
 
 
-def _is_in_index(scope: Scope, sides: Sequence[Element], sign: str) -> bool:
-    """Whether a partial index has such a comparison. SQLite uses it only for the same words."""
-    columns = (origin(each) for side in sides for each in visitors.iterate(side))
-    return scope.is_in_index or any(
+def _is_in_index(value: Element, sign: str) -> bool:
+    """Whether a partial index compares a column by this sign."""
+    return any(
         re.search(rf'\b{re.escape(column.name)}[")\s]*{sign}(?!=)', str(condition), re.IGNORECASE)
-        for column in columns
+        for column in origins_of(value)
         if isinstance(column, Column)
         for index in getattr(column.table, "indexes", ())
-        for option, condition in index.dialect_kwargs.items()
-        if option in ("sqlite_where", "dqlite_where")
+        if (condition := condition_of(index)) is not None
     )

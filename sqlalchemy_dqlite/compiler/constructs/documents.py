@@ -6,7 +6,7 @@ from typing import Any
 
 from sqlalchemy import BinaryExpression, BindParameter, types
 
-from ..inference.elements import bare, origin
+from ..inference.elements import bare, origins_of
 from ..inference.scope import Scope
 from ..schema.indexes import expressions_of
 from .casts import to_boolean
@@ -50,5 +50,5 @@ def _is_translated(scope: Scope, lookup: BinaryExpression[Any]) -> bool:
         return False
     if scope.is_in_schema or not key.literal_execute:
         return scope.is_in_index or not scope.is_in_schema
-    table = getattr(origin(lookup.left), "table", None)
+    table = getattr(origins_of(lookup.left)[0], "table", None)
     return any("json_type(" in each for each in expressions_of(scope.compiler.dialect, table))

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Cast, DateTime, Enum
+from sqlalchemy import Cast, CompoundSelect, DateTime, Enum
 
-from ..inference.elements import Element, alternatives_of, bare, call_of, origin
+from ...common import internals
+from ..inference.elements import Element, alternatives_of, bare, call_of, column_at, origins_of
 from ..inference.kinds import Type
 from ..inference.scope import Scope
 from ..numbers import decimals
@@ -13,16 +14,27 @@ from .casts import conversion
 from .functions import SUPPLIED
 
 
+def in_all_parts(scope: Scope, column: Element) -> Element:
+    """Return the result's next column. If the statement is a UNION, it stands for each part."""
+    query = scope.compiler.stack[0]["selectable"] if scope.compiler.stack else None
+    if not isinstance(query, CompoundSelect):
+        return column
+    at, count = internals.next_result_position(scope.compiler), len(internals.all_selected(query))
+    return column_at(query, at, count) if at < count else column
+
+
 def result_type(scope: Scope, column: Element, guessed: Type) -> Type:
     """Return the type that reads a column; `guessed` is that of SQLAlchemy.
 
-    Only what this package computes gets another: programs read `func.date(at)` as a text.
+    Only a UNION and what this package computes get another.
+    Programs read `func.date(at)` as a text.
     """
     if exact := decimals.result_type(scope, column, guessed):
         return exact
     kind, type_ = scope.inference.infer(column)
     gains_zone = scope.inference.is_aware((kind, type_)) and isinstance(guessed, DateTime)
-    if type_ is column.type or not (gains_zone or is_computed(scope, column)):
+    is_union = len(origins_of(column)) > 1 and not scope.is_like_file
+    if type_ is column.type or not (gains_zone or is_union or is_computed(scope, column)):
         return guessed
     # As with PostgreSQL's driver, such a value passes no decorator, and an enum is its label.
     plain: Type | None = scope.inference.plain_type(type_)
@@ -41,7 +53,9 @@ def needs_label(scope: Scope, unary: Element) -> bool:
 
 def is_computed(scope: Scope, element: Element) -> bool:
     """Whether an expression's value can come from our arithmetic or from one of our functions."""
-    source = origin(element)
-    if result_kind(scope, source) or (call_of(source)[0] in SUPPLIED and not scope.is_like_file):
-        return True
-    return any(is_computed(scope, each) for each in alternatives_of(source))
+    return any(
+        result_kind(scope, source)
+        or (call_of(source)[0] in SUPPLIED and not scope.is_like_file)
+        or any(is_computed(scope, each) for each in alternatives_of(source))
+        for source in origins_of(element)
+    )

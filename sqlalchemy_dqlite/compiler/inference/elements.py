@@ -61,19 +61,20 @@ def is_whole_number(element: Element) -> bool:
     return isinstance(element, TextClause) and element.text.removeprefix("-").isdigit()
 
 
-def origin(element: Element) -> Element:
-    """Return the expression behind a label, DISTINCT, a scalar subquery or a subquery's column."""
-    while True:
-        element = bare(element)
-        if isinstance(element, ColumnClause):
-            source = internals.source_of(element)
-        elif isinstance(element, ScalarSelect) and isinstance(element.element, SelectBase):
-            source = next(iter(element.element.selected_columns), None)
-        else:
-            source = element.element if is_distinct(element) else None
-        if source is None:
-            return element
-        element = source
+def origins_of(element: Element) -> list[Element]:
+    """Return the expression behind a label, DISTINCT, a scalar subquery or a subquery's column.
+
+    Behind a UNION there is one for each part.
+    """
+    element = bare(element)
+    parts: Sequence[Element] = ()
+    if isinstance(element, ColumnClause):
+        parts = internals.proxied_by(element)
+    elif isinstance(element, ScalarSelect) and isinstance(element.element, SelectBase):
+        parts = [*element.element.selected_columns][:1]
+    elif is_distinct(element):
+        parts = (element.element,)
+    return [each for part in parts for each in origins_of(part)] or [element]
 
 
 def operands_of(element: Element) -> Sequence[Element]:

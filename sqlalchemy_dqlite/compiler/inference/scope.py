@@ -9,8 +9,10 @@ from sqlalchemy import ColumnElement, types
 from sqlalchemy.sql import operators
 
 from ...common.meaning import meaning_of
+from .decimal_kinds import Number
 from .elements import Element
-from .kinds import Inference, Kind
+from .inference import Inference
+from .kinds import Kind
 
 if TYPE_CHECKING:
     from sqlalchemy.sql.compiler import SQLCompiler
@@ -66,6 +68,10 @@ class Scope:
     def kind(self, element: Element) -> Kind:
         """Return what an expression's value stands for."""
         return self.inference.kind(element)
+
+    def are_decimals(self, *values: Element) -> bool:
+        """Whether PostgreSQL computes with these values as decimals."""
+        return not self.is_like_file and max(map(self.inference.number, values)) is Number.DECIMAL
 
     def sql(self, element: Element, **options: Any) -> str:
         """Compile a part of the element. Its SQL may be used several times, with its parameters."""

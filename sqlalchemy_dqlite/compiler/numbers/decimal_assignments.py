@@ -19,11 +19,9 @@ from ...types.decimals import Processor, for_column, scale_of
 from ..inference.decimal_kinds import (
     OF_NEAREST,
     Number,
-    decimal_type,
     has_quotient,
     inputs_of,
     is_rounded,
-    number_of,
     sources_of,
     unrounded_parts,
 )
@@ -69,20 +67,23 @@ def fitted(scope: Scope, column: Element, value: Element) -> Element:
     """Return a value that is rounded for its column; the very same if that is not needed."""
     if scope.is_like_file or isinstance(value, Null):
         return value
-    if type_ := decimal_type(scope, column):
+    if type_ := scope.inference.decimal_type(column):
         if scale_of(type_) is None and not _has_last_digit(scope, value, type_):
             return value
         _carry(scope, value, scale_of(type_))
         return Stored(value, column)
-    if scope.kind(column) is INTEGER and Number.RATIO <= number_of(scope, value) <= Number.FLOAT:
+    if (
+        scope.kind(column) is INTEGER
+        and Number.RATIO <= scope.inference.number(value) <= Number.FLOAT
+    ):
         return Stored(value, column)
     return value
 
 
 def stored(scope: Scope, element: Stored) -> str:
     """Compile a value that is rounded for its column, or refused."""
-    value, type_ = element.value, decimal_type(scope, element.target)
-    if type_ is None and number_of(scope, value) in (Number.LITERAL, Number.FLOAT):
+    value, type_ = element.value, scope.inference.decimal_type(element.target)
+    if type_ is None and scope.inference.number(value) in (Number.LITERAL, Number.FLOAT):
         number = scope.operand(value)
         return f"iif(abs({number}) < {2**51}, {number} + {_SHIFT} - {_SHIFT}, {number})"
     if type_ is None:
@@ -134,7 +135,7 @@ def _conversion_of(scope: Scope, parameter: Element) -> Processor | None:
 
 
 def _conversion(scope: Scope, column: Element) -> Processor | None:
-    type_ = decimal_type(scope, column)
+    type_ = scope.inference.decimal_type(column)
     return type_ and partial(for_column, f"{column.table.name}.{column.name}", type_)
 
 
@@ -142,7 +143,7 @@ def _is_whole(value: Element) -> bool:
     if isinstance(value, BinaryExpression) and value.operator in (operators.add, operators.sub):
         return _is_whole(value.left) and _is_whole(value.right)
     is_plain = isinstance(value, _PLAIN)
-    return is_plain and isinstance(value.type, types.Integer) and not internals.sources_of(value)
+    return is_plain and isinstance(value.type, types.Integer) and not internals.proxied_by(value)
 
 
 def _has_last_digit(scope: Scope, value: Element, type_: types.Numeric[Any]) -> bool:
@@ -150,10 +151,12 @@ def _has_last_digit(scope: Scope, value: Element, type_: types.Numeric[Any]) -> 
     if isinstance(value, BindParameter) or not type_.asdecimal:
         return type_.asdecimal
     has_float = any(
-        isinstance(each, BindParameter) and number_of(scope, each) is Number.LITERAL
+        isinstance(each, BindParameter) and scope.inference.number(each) is Number.LITERAL
         for each in unrounded_parts(value)
     )
-    return number_of(scope, value) is Number.DECIMAL and not (has_float or has_quotient(value))
+    return scope.inference.number(value) is Number.DECIMAL and not (
+        has_float or has_quotient(value)
+    )
 
 
 def _carry(scope: Scope, value: Element, scale: int | None, *, is_seen: bool = False) -> None:

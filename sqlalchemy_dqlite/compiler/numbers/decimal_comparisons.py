@@ -6,6 +6,9 @@ the greatest stored number that stands for a value on the right side of the comp
 
 from __future__ import annotations
 
+import math
+from typing import Any
+
 from sqlalchemy import (
     BindParameter,
     Column,
@@ -16,14 +19,19 @@ from sqlalchemy import (
     UnaryExpression,
     UniqueConstraint,
     type_coerce,
+    types,
 )
+from sqlalchemy.engine import Dialect
 from sqlalchemy.sql import visitors
 
 from dqlite_dbapi.sql.identifiers import normalized
 from dqlite_dbapi.sql.rounding import MAX_PLACES
 
-from ..inference.decimal_kinds import is_stored, places_of, sources_of
+from ...common import internals
+from ...types.decimals import Processor
+from ..inference.decimal_kinds import is_stored, sources_of
 from ..inference.elements import MIRRORED, Element, bare
+from ..inference.kinds import INTEGER, Type
 from ..inference.scope import Scope
 from ..times.spellings import NO_ROW, ListItem
 from .decimals import exact, is_computed, nearest
@@ -31,6 +39,32 @@ from .plain_sql import ANY_PLACES
 
 #: The left side, the sign and the right side of a comparison, and further conditions.
 Parts = tuple[str, str, str, str]
+
+
+class _Loosened(types.UserDefinedType[Any]):
+    """Turns a bound with more places than its column into one that lets all rows pass."""
+
+    cache_ok = True
+
+    def __init__(self, inner: Type, sign: str, scale: int) -> None:
+        self.inner, self.sign, self.scale = inner, sign, scale
+
+    def bind_processor(self, dialect: Dialect) -> Processor:
+        """Return the function that converts a parameter."""
+        convert = self.inner.dialect_impl(dialect).bind_processor(dialect)
+
+        def process(value: Any) -> Any:
+            number = value if convert is None else convert(value)
+            if not isinstance(number, float) or round(number, self.scale) == number:
+                return number
+            return -math.inf if self.sign == ">" else math.inf
+
+        return process
+
+    def literal_processor(self, dialect: Dialect) -> Processor:
+        """Return the function that writes a parameter into the SQL."""
+        convert = self.bind_processor(dialect)
+        return lambda value: str(convert(value)).replace("inf", "9e999")
 
 
 def compare(scope: Scope, left: Element, sign: str, right: Element) -> Parts | None:
@@ -52,11 +86,26 @@ def compare(scope: Scope, left: Element, sign: str, right: Element) -> Parts | N
     return f"numeric_value(numeric_sub({exact(scope, left)}, {exact(scope, right)}))", sign, "0", ""
 
 
+def loose_bound(scope: Scope, column: Element, sign: str, bound: Element) -> Element:
+    """Return a bound with which SQLite's own `<`, `>` or `!=` excludes no right row, or None.
+
+    That holds for a bound with the column's scale, since rounding keeps the order of numbers.
+    """
+    scale = None if is_computed(scope, column) else _scale(scope, column)
+    if scale is None:
+        return None
+    if isinstance(bound, BindParameter):
+        loose = _Loosened(bound.type, sign, scale)
+        return internals.with_other_type(bound, loose) if bound.unique else None
+    is_alike = not is_computed(scope, bound) and _scale(scope, bound) == scale
+    return bound if is_alike or scope.kind(bound) is INTEGER else None
+
+
 def membership(scope: Scope, value: Element, sign: str, items: Element) -> str | None:
     """Compile IN and NOT IN, with a list or a subquery."""
     scale = None if is_computed(scope, value) else _scale(scope, value)
     if isinstance(items, ScalarSelect):
-        if _scale(scope, items) and not (scale and _is_indexed(value)):
+        if _scale(scope, items):
             named = f"SELECT NULL AS amount WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)}"  # noqa: S608
             read = f"numeric_value(numeric_read(amount, {_scale(scope, items)}))"
             return f"{nearest(scope, value)} {sign} (SELECT {read} FROM ({named}))"  # noqa: S608
@@ -110,9 +159,9 @@ def _rank(scope: Scope, value: Element) -> tuple[bool, bool, bool]:
 def _scale(scope: Scope, value: Element) -> int | None:
     """Return the places of a value that SQLite has as a float: in a table, or in an index."""
     if is_computed(scope, value):
-        places = places_of(scope, value)
+        places = scope.inference.places(value)
         return places if places and places <= MAX_PLACES and _is_in_index(scope, value) else None
-    return places_of(scope, value) if any(map(is_stored, sources_of(value))) else None
+    return scope.inference.places(value) if any(map(is_stored, sources_of(value))) else None
 
 
 def _is_in_index(scope: Scope, value: Element) -> bool:

@@ -17,7 +17,6 @@ from sqlalchemy import (
     Case,
     Cast,
     ColumnClause,
-    CompoundSelect,
     ScalarSelect,
     Select,
     types,
@@ -31,17 +30,13 @@ from ..inference.decimal_kinds import (
     OF_NEAREST,
     OPERATORS,
     Number,
-    are_decimals,
-    decimal_type,
     has_quotient,
     inputs_of,
     is_stored,
     is_typed_sql,
-    number_of,
-    places_of,
     sources_of,
 )
-from ..inference.elements import Element, bare, call_of, column_at, is_distinct
+from ..inference.elements import Element, bare, call_of, is_distinct
 from ..inference.kinds import FRACTION, INTEGER, Type
 from ..inference.scope import Scope
 from .plain_sql import ANY_PLACES
@@ -66,7 +61,7 @@ class _Decorated(types.UserDefinedType[Any]):
 
 def is_computed(scope: Scope, element: Element) -> bool:
     """Whether this module compiles an operator, a call, a CASE or a CAST."""
-    return bool(inputs_of(element)) and are_decimals(scope, (element,)) and not scope.is_in_schema
+    return bool(inputs_of(element)) and scope.are_decimals(element) and not scope.is_in_schema
 
 
 def computes(scope: Scope, element: Element) -> bool:
@@ -91,7 +86,7 @@ def cast(scope: Scope, element: Cast[Any]) -> str | None:
     """Compile a cast to or from a decimal. PostgreSQL rounds to an integer, and SQLite cuts."""
     if text := computation(scope, element):
         return text
-    if scope.is_in_schema or not are_decimals(scope, (element.clause,)):
+    if scope.is_in_schema or not scope.are_decimals(element.clause):
         return None
     if scope.kind(element) is INTEGER:
         return f"CAST(numeric_value(numeric_round({exact(scope, element.clause)}, 0)) AS INTEGER)"
@@ -103,7 +98,9 @@ def cast(scope: Scope, element: Cast[Any]) -> str | None:
 def nearest(scope: Scope, element: Element) -> str:
     """Compile a value as the number that is nearest to what it stands for."""
     element = bare(element)
-    if number_of(scope, element) is Number.DECIMAL and any(map(is_stored, sources_of(element))):
+    if scope.inference.number(element) is Number.DECIMAL and any(
+        map(is_stored, sources_of(element))
+    ):
         return f"numeric_value({exact(scope, element)})"
     return scope.operand(element)
 
@@ -111,11 +108,13 @@ def nearest(scope: Scope, element: Element) -> str:
 def exact(scope: Scope, element: Element) -> str:
     """Compile a value with all its digits, as the argument of one of our functions."""
     element, of = bare(element), partial(exact, scope)
-    inputs, number = inputs_of(element), number_of(scope, element)
+    inputs, number = inputs_of(element), scope.inference.number(element)
     if not inputs or not Number.RATIO <= number <= Number.DECIMAL:
         return _operand(scope, element)
     if isinstance(element, Cast):
-        return f"numeric_cast({of(element.clause)}, {size_of(decimal_type(scope, element))})"
+        return (
+            f"numeric_cast({of(element.clause)}, {size_of(scope.inference.decimal_type(element))})"
+        )
     if isinstance(element, Case):
         value = "" if element.value is None else f" {scope.sql(element.value)}"
         whens = "".join(f" WHEN {scope.sql(when)} THEN {of(then)}" for when, then in element.whens)
@@ -175,8 +174,8 @@ def _operand(scope: Scope, element: Element) -> str:
         if element in compiler.bind_names:
             scope.notes.conversions.setdefault(compiler.bind_names[element], as_operand)
         return f"'{text}'" if _LONG_LITERAL.fullmatch(text) else text  # not by way of a float
-    if number_of(scope, element) is Number.DECIMAL:
-        places = places_of(scope, element)
+    if scope.inference.number(element) is Number.DECIMAL:
+        places = scope.inference.places(element)
         if places is not None or any(map(is_stored, sources_of(element))):
             return f"numeric_read({text}, {or_null(places)})"
     return _with_places(scope, element, text)
@@ -185,7 +184,7 @@ def _operand(scope: Scope, element: Element) -> str:
 def _with_places(scope: Scope, element: Element, text: str) -> str:
     """Mark a value whose SQL does not show its places, for `plain_sql`."""
     is_shown = isinstance(bare(element), BindParameter) or text.lstrip("(").startswith("numeric_")
-    if is_shown or text == "NULL" or places_of(scope, element) == 0:
+    if is_shown or text == "NULL" or scope.inference.places(element) == 0:
         return text
     return ANY_PLACES.format(text)
 
@@ -195,10 +194,10 @@ def result_type(scope: Scope, column: Element, guessed: Type) -> Type | None:
 
     If the column is computed, it is going to be compiled with all its digits.
     """
-    if not are_decimals(scope, (column,)) or scope.is_in_schema:
+    if not scope.are_decimals(column) or scope.is_in_schema:
         return None
     used = guessed.dialect_impl(scope.compiler.dialect)
-    if isinstance(used, types.TypeDecorator) and decimal_type(scope, column):
+    if isinstance(used, types.TypeDecorator) and scope.inference.decimal_type(column):
         return _decorated(scope, column, used)
     if not _keeps_places(used):
         return None
@@ -206,7 +205,7 @@ def result_type(scope: Scope, column: Element, guessed: Type) -> Type | None:
     if any(map(is_stored, sources)):  # it is read as it was stored
         if len(sources) == 1:
             return guessed if isinstance(used, ExactNumeric) else sources[0].type
-        return ExactNumeric(scale=places_of(scope, column))
+        return ExactNumeric(scale=scope.inference.places(column))
     if not any(isinstance(each, BindParameter) or inputs_of(each) for each in sources):
         return None
 
@@ -219,16 +218,11 @@ def result_type(scope: Scope, column: Element, guessed: Type) -> Type | None:
 
 def widest_type(scope: Scope, column: Element, guessed: Type) -> Type:
     """Return the type that reads each part of a UNION; `guessed` is that of the first."""
-    query = scope.compiler.stack[0]["selectable"] if scope.compiler.stack else None
-    if isinstance(query, CompoundSelect):
-        at = internals.next_result_position(scope.compiler)
-        count = len(internals.all_selected(query))
-        column = column_at(query, at, count) if at < count else column
     used, sources = guessed.dialect_impl(scope.compiler.dialect), [*sources_of(column)]
     scale = getattr(used, "scale", None)
     if scale is None or not (sources[1:] and _keeps_places(used)):
         return guessed
-    most = max(places_of(scope, each) or 0 for each in sources)
+    most = max(scope.inference.places(each) or 0 for each in sources)
     return ExactNumeric(scale=most) if most > scale else guessed
 
 

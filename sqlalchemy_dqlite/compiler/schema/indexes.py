@@ -10,7 +10,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
-from ..inference.elements import Element, origin
+from ..inference.elements import Element, origins_of
 
 if TYPE_CHECKING:
     from sqlalchemy import Index
@@ -59,7 +59,7 @@ def flag_test(scope: Scope, flag: Element) -> str | None:
 
     That index has `WHERE flag`, which SQLite does not conclude from a query's `flag = 1`.
     """
-    column = origin(flag) if isinstance(flag, ColumnClause) else None
+    column = origins_of(flag)[0] if isinstance(flag, ColumnClause) else None
     if not isinstance(column, Column) or scope.is_in_schema:
         return None
     known = expressions_of(scope.compiler.dialect, column.table)

@@ -12,7 +12,7 @@ from sqlalchemy.exc import CompileError
 
 from ...types.colspecs import stored_type
 from ..inference.aggregates import aggregate
-from ..inference.elements import ARITHMETIC, Element, bare, call_of, operands_of, origin
+from ..inference.elements import ARITHMETIC, Element, bare, call_of, operands_of, origins_of
 from ..inference.kinds import DATE, DATETIME, INTEGER, INTERVAL, NUMBERS, TIME, UNTYPED, Kind
 from ..inference.scope import Scope
 from .microseconds import (
@@ -68,8 +68,8 @@ def keep_numbers(scope: Scope, values: Sequence[Element], *, needs_number: bool 
     if not lengths or not (needs_number or NUMBERS & {*map(scope.kind, values)}):
         return
     for each in map(bare, lengths):
-        source = origin(each)
-        if source is not each and not isinstance(each, ScalarSelect) and result_kind(scope, source):
+        is_passed_on = not isinstance(each, ScalarSelect)
+        if is_passed_on and any(x is not each and result_kind(scope, x) for x in origins_of(each)):
             raise CompileError(
                 f"cannot use the interval {each} as a number: compare it with a timedelta, or use"
                 ' extract("epoch", ...). If the times are stored as numbers, cast their difference'

@@ -9,7 +9,7 @@ from sqlalchemy import BindParameter, ColumnClause, Extract, TextClause, type_co
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.exc import CompileError
 
-from ..inference.elements import Element, bare, origin
+from ..inference.elements import Element, bare, origins_of
 from ..inference.kinds import INTERVAL, TIME
 from ..inference.scope import Scope
 from .arithmetic import microseconds, whole_seconds, witness
@@ -93,7 +93,7 @@ def extract(scope: Scope, element: Extract) -> str:
     if scope.kind(value) is INTERVAL:
         field = _choose("extract() of an interval", element.field, _FIELDS_OF_INTERVAL)
         # A stored interval's epoch is an integer, as that of a time is.
-        if field != "epoch" or scope.inference.computed(origin(value)):
+        if field != "epoch" or any(map(scope.inference.computed, origins_of(value))):
             return _FIELDS_OF_INTERVAL[field].format(microseconds(scope, value))
     else:
         known = (*_FIELDS_OF_SQLITE, *_FIELDS_OF_DATE, "millisecond", "microsecond")

@@ -109,7 +109,7 @@ def _results(value: Element) -> list[Element]:
                 for row in internals.data_of(value.table)
                 if not isinstance(each := row[at], ClauseElement)
             ]
-        return [] if (source := internals.source_of(value)) is None else [source]
+        return [*internals.proxied_by(value)[:1]]
     name, arguments = call_of(value)
     if name == "iif":
         return [*arguments[1:]]

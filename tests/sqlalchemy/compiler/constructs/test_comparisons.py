@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 import warnings
 from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 
 import pytest
 import sqlalchemy as sa
@@ -108,17 +109,55 @@ def test_subquery_of_dates_has_their_midnights(sample):
     assert sample.scalars(IDS.where(c.day.in_(midnights))).all() == [2, 3]
 
 
-def test_comparison_of_a_partial_index_keeps_its_words(connection, plan):
+def test_upsert_repeats_the_words_of_a_partial_index(connection):
     table = SAMPLE.to_metadata(sa.MetaData())
     is_present = table.c.until == END
     sa.Index("present", table.c.n, unique=True, sqlite_where=is_present)
     table.create(connection)
-    assert "INDEX present" in plan(table.select().where(table.c.n == 1, is_present))
 
     new = insert(table).values(n=1, until=END)
     for _ in range(2):
         connection.execute(new.on_conflict_do_nothing([table.c.n], is_present))
     assert connection.scalar(sa.select(func.count()).select_from(table)) == 1
+
+
+@pytest.mark.parametrize("name", ["lt", "le", "gt", "ge", "eq", "ne", "between", "in_"])
+@pytest.mark.parametrize(
+    ("column", "stored", "bounds"),
+    [
+        (
+            "price",
+            [0.1 + 0.2, 0.3, 0.7 - 0.4, 0.304, 0.3051, 0.296, 1, 0],
+            [Decimal(each) for each in ("0.30", "0.307", "0.304", "0.297", "0")],
+        ),
+        (
+            "at",
+            ["2024-03-10", "2024-03-10 00:00:00", "2024-03-10 00:00:00.000000", "2024-03-11"],
+            [MIDNIGHT, MIDNIGHT + timedelta(days=1), MIDNIGHT.date()],
+        ),
+    ],
+)
+def test_no_partial_index_changes_an_answer(connection, plan, name, column, stored, bounds):
+    def condition(table, bound):
+        value = table.c[column]
+        if name in ("between", "in_"):
+            return value.in_([bound]) if name == "in_" else value.between(bound, bound)
+        return getattr(operator, name)(value, bound)
+
+    plain, indexed = (SAMPLE.to_metadata(sa.MetaData(), name=each) for each in "ab")
+    sa.Index("partial", indexed.c.n, sqlite_where=condition(indexed, bounds[0]))
+    for table in plain, indexed:
+        table.create(connection)
+        insert_rows = f"INSERT INTO {table.name} (n, {column}) VALUES (1, ?)"
+        connection.exec_driver_sql(insert_rows, [(each,) for each in stored])
+
+    def query(table, bound):
+        return sa.select(table.c.id).where(table.c.n == 1, condition(table, bound))
+
+    for bound in bounds:
+        expected = connection.scalars(query(plain, bound)).all()
+        assert connection.scalars(query(indexed, bound)).all() == expected, bound
+    assert ("INDEX partial" in plan(query(indexed, bounds[0]))) >= (name in ("lt", "gt", "ne"))
 
 
 def test_join_by_times_is_no_cartesian_product(sample):
