@@ -182,8 +182,8 @@ def test_malformed_answers_raise_a_disconnect_error(answer, kind, sql, peer):
 
 def test_refused_session_setting_fails_the_connect(peer):
     def hello(connection):
-        greet(connection)
-        connection.sendall(failure(23, "not authorized"))
+        greeting = ScriptedCluster({"h:1": "h:1"}).answers("h:1", connection.recv(65536))
+        connection.sendall(greeting.replace(RESULT, failure(23, "not authorized")))
 
     with pytest.raises(NoLeader):
         peer(end, hello, foreign_keys=True, connect_timeout=0.3)
@@ -196,12 +196,10 @@ def test_plain_libdqlite_member_is_accepted_unless_too_old(peer, is_old):
     def hello(connection):
         greeting = ScriptedCluster({"h:1": "h:1"}).answers("h:1", connection.recv(65536))
         unknown = failure(1, "no such function: dqlite_session")
-        connection.sendall(greeting.removesuffix(about()) + unknown)
+        connection.sendall(greeting.replace(about(), unknown))
         request = connection.recv(65536)  # none, if the driver has found the greeting too slow
         assert b"read_uncommitted" in request or not request
         connection.sendall((RESULT if is_old else failure(23, "not authorized")) + RESULT)
-        if request and not is_old and connection.recv(65536):  # for tables that replace rows
-            connection.sendall(message(7, struct.pack("<Q", 1) + text("sql") + b"\xff" * 8))
 
     if is_old:
         with pytest.raises(NoLeader) as caught:
