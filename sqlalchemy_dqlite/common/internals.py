@@ -74,7 +74,7 @@ NAMES = {
     " Insert._post_values_clause Insert._annotations Insert.include_insert_from_select_defaults",
     "sqlalchemy.sql.elements": "_label_reference _textual_label_reference ColumnElement._proxies"
     " ClauseElement._from_objects (_memoized_keys) BindParameter._is_crud BindParameter._clone"
-    " BindParameter._with_binary_element_type (_orig_key)",
+    " BindParameter._with_binary_element_type (_orig_key) (_bindparams)",
     "sqlalchemy.sql.functions": "FunctionElement._with_ordinality",
     "sqlalchemy.orm.persistence": "(_emit_insert_table) (_emit_update_table)",
     "sqlalchemy.dialects.sqlite.json": "JSONIndexType._format_value JSONPathType._format_value",
@@ -345,6 +345,11 @@ def is_distinct(query: object) -> bool:
 def is_plain_value(value: object) -> bool:
     """Whether `values()` has made a parameter of a Python value."""
     return isinstance(value, sqlalchemy.BindParameter) and value._is_crud
+
+
+def parameters_of(text: sqlalchemy.TextClause) -> dict[str, Any]:
+    """Return the parameters of a `text()`, by their names in it."""
+    return text._bindparams
 
 
 def as_expression(value: Any) -> Any:

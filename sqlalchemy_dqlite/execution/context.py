@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from datetime import date, time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,8 @@ from sqlalchemy.exc import InvalidRequestError
 from dqlite_dbapi import Error as DriverError
 
 from ..common import internals
+from ..common.driver_calls import driver_connection
+from ..compiler.constructs.typed_sql import sum_refusal
 from ..compiler.statement import DqliteCompiler
 from ..types.times import UNKNOWN_ZONE
 from .steps.index_constants import IndexConstants
@@ -42,6 +45,7 @@ def _fitting(compiled: DqliteCompiler) -> tuple[list[Step], Times | None]:
     constants = IndexConstants.of(compiled, compiled.indexed_tables) if compiled.binds else None
     steps: list[Step | None] = [
         value_checks(compiled),
+        _refuse_added_times if compiled.added_parameters else None,
         _one_by_one if _depends_on_order(compiled) else None,
         times.apply if times else None,
         Search(compiled.uuid_places).apply if compiled.uuid_places else None,
@@ -59,6 +63,16 @@ def _depends_on_order(compiled: DqliteCompiler) -> bool:
     """
     values, has_key = internals.ordered_values(compiled)
     return has_key or _SUBQUERY.search(values) is not None
+
+
+def _refuse_added_times(context: ExecutionContext) -> None:
+    """Raise `CompileError` if `text()` adds or subtracts a time that is sent as a text."""
+    for row in context.compiled_parameters:
+        for name in context.compiled.added_parameters:
+            if isinstance(value := row.get(name), date | time):
+                driver = driver_connection(context.root_connection.connection)
+                if isinstance(driver.control.adapt(value), str):
+                    raise sum_refusal(f"the parameter :{name}")
 
 
 def _one_by_one(context: ExecutionContext) -> None:

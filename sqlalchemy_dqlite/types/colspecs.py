@@ -14,6 +14,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.dialects.sqlite.json import JSONIndexType, JSONPathType
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
+from ..common import internals
 from .times import DateTime, Time, Timestamp
 
 if TYPE_CHECKING:
@@ -74,6 +75,18 @@ def stored_type(type_: types.TypeEngine[Any], dialect: Dialect) -> types.TypeEng
     while isinstance(impl, types.TypeDecorator):
         impl = impl.impl_instance
     return impl
+
+
+def name_on_postgresql(type_: types.TypeEngine[Any]) -> str | None:
+    """Return a name such as JSONB, if the model chooses one of its own types for PostgreSQL."""
+    while True:
+        type_ = internals.variants_of(type_).get("postgresql", type_)
+        if not isinstance(type_, types.TypeDecorator):
+            break
+        type_ = type_.impl_instance
+    modules = (each.__module__ for each in type(type_).__mro__)
+    is_theirs = any(each.startswith("sqlalchemy.dialects.postgresql") for each in modules)
+    return type_.__visit_name__ if is_theirs else None
 
 
 def _is_rounded(document: str) -> bool:

@@ -22,7 +22,7 @@ from ..numbers import decimal_comparisons
 from ..schema.indexes import condition_of
 from ..times import spellings
 from ..times.arithmetic import NUMERIC_FUNCTIONS, keep_numbers, microseconds, result_kind
-from . import enums, uuids
+from . import documents, enums, uuids
 
 SIGNS: dict[object, str] = {
     operators.lt: "<",
@@ -67,7 +67,9 @@ def comparison(scope: Scope, binary: Element) -> str | None:
         return _compare_rows(scope, left.clauses, sign, right.clauses)
     found = _compare(scope, left, sign, right)
     if found is None:
-        return uuids.equality(scope, left, sign, right)
+        _refuse_text_beside_number(scope, left, sign, right)
+        text = documents.equality(scope, left, sign, right)
+        return text or uuids.equality(scope, left, sign, right)
     if sign in ("<", ">", "!=") and (plain := _implied(scope, left, sign, right)):
         return f"({plain} AND {found})"
     return str(found)
@@ -94,6 +96,7 @@ def _implied(scope: Scope, left: Element, sign: str, right: Element) -> _Compari
 def between(scope: Scope, binary: Element) -> str | None:
     """Compile BETWEEN and NOT BETWEEN."""
     value, low, high = map(bare, (binary.left, *binary.right.clauses))
+    _refuse_text_beside_number(scope, value, ">=", low)
     above, below = _compare(scope, value, ">=", low), _compare(scope, value, "<=", high)
     if not (above or below):
         return None
@@ -115,7 +118,8 @@ def membership(scope: Scope, binary: Element) -> str | None:
     if _compares_decimals(scope, value):
         return decimal_comparisons.membership(scope, value, sign, items)
     if scope.is_like_file or kinds not in _SPELLED:
-        return uuids.membership(scope, value, sign, items)
+        text = documents.membership(scope, value, sign, items)
+        return text or uuids.membership(scope, value, sign, items)
     if isinstance(items, ScalarSelect):
         ranks = {_rank(scope, value), _rank(scope, items)}
         if len(kinds) == len(ranks) == 1:  # as in a join, stored times are compared as they are
@@ -163,6 +167,16 @@ def _refuse_length_beside_number(scope: Scope, *sides: Element) -> None:
         raise CompileError(
             f"cannot compare the number {other} with a timedelta: compare two intervals, or"
             ' extract("epoch", ...) with total_seconds()'
+        )
+
+
+def _refuse_text_beside_number(scope: Scope, left: Element, sign: str, right: Element) -> None:
+    """Raise `CompileError` for `item.astext > 9`, which is false for 10."""
+    is_text = sign in MIRRORED and any(map(documents.is_astext, (left, right)))
+    if is_text and not scope.is_like_file and NUMBERS & {scope.kind(left), scope.kind(right)}:
+        raise CompileError(
+            f"cannot compare the text of astext with a number by {sign}: use"
+            ' column["key"].as_integer() or as_float()'
         )
 
 

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import BindParameter, Column
+from sqlalchemy import BindParameter, Column, PrimaryKeyConstraint, UniqueConstraint
+from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import visitors
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
 from ...common import internals
+from ...common.key_names import postgresql_name
 from ..inference.elements import Element
 from ..schema.indexes import sql_in_index
 
@@ -27,12 +29,15 @@ if TYPE_CHECKING:
 
 
 class Target:
-    """The `index_elements` and the `index_where` of one ON CONFLICT."""
+    """The `index_elements` and the `index_where` of one ON CONFLICT, or its `constraint`."""
 
     def __init__(self, table: TableClause, clause: Element) -> None:
-        """Take the parts of a clause that has `index_elements`."""
+        """Take the parts of a clause that has a target."""
         self.table = table
-        self._keys = clause.inferred_target_elements
+        name = getattr(clause, "constraint_target", None)
+        self._keys = _columns_of(table, name) if name else clause.inferred_target_elements
+        #: The name of a constraint that the model lacks, and only the stored table can have.
+        self.constraint: str | None = None if self._keys else name
         self._condition = clause.inferred_target_whereclause
         #: For the key of each parameter, its name in the rows of an execution.
         self.names: dict[str, str] = {}
@@ -40,7 +45,8 @@ class Target:
     @property
     def is_plain(self) -> bool:
         """Whether it only names columns."""
-        return self._condition is None and all(isinstance(key, str | Column) for key in self._keys)
+        are_columns = all(isinstance(key, str | Column) for key in self._keys)
+        return are_columns and self._condition is None and self.constraint is None
 
     def collect_values(self, compiler: SQLCompiler) -> None:
         """Have each execution get the values of the parameters."""
@@ -53,6 +59,11 @@ class Target:
         self, dialect: Dialect, values: dict[str, Any], *, as_on_file: bool = False
     ) -> IndexParts:
         """Compile the target; `values` replace those of its parameters, by their keys."""
+        if self.constraint is not None:
+            raise CompileError(
+                f"table {self.table.name} has no primary or unique key named {self.constraint}:"
+                " pass the columns of a key as index_elements"
+            )
 
         def with_value(element: Any, **_: Any) -> Any:
             if isinstance(element, BindParameter) and element.key in values:
@@ -69,6 +80,17 @@ class Target:
         return IndexParts([compiled(key) for key in self._keys], condition)
 
 
+def _columns_of(table: TableClause, name: str) -> list[str]:
+    """Return the columns of a model's key, by its name or the one that PostgreSQL would give it."""
+    for key in getattr(table, "constraints", ()):
+        if isinstance(key, PrimaryKeyConstraint | UniqueConstraint):
+            kind = "PRIMARY" if isinstance(key, PrimaryKeyConstraint) else "UNIQUE"
+            columns = [each.name for each in key.columns]
+            if name == (key.name or postgresql_name(kind, table.name, columns)):
+                return columns
+    return []
+
+
 def target_sql(parts: IndexParts) -> str:
     """Return the keys and the condition of a target as SQL."""
     keys = f"({', '.join(parts.keys)})"
@@ -77,7 +99,7 @@ def target_sql(parts: IndexParts) -> str:
 
 def compile_target(compiler: Any, clause: Element) -> str:
     """Compile a target, or the marker for one that has more than columns."""
-    if clause.inferred_target_elements is None:
+    if clause.inferred_target_elements is None and not getattr(clause, "constraint_target", None):
         return ""
     target = Target(compiler.stack[-1]["selectable"].table, clause)
     is_executed = compiler.column_keys is not None  # and not only turned into text

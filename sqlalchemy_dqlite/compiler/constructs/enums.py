@@ -5,20 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sqlalchemy import BindParameter, ColumnClause, UnaryExpression, literal_column
-from sqlalchemy.sql import operators
 
-from ...common import internals
 from ..inference.aggregates import aggregate
-from ..inference.elements import Element, bare, call_of
+from ..inference.elements import Element, bare, call_of, sort_value
 from ..inference.kinds import ENUM, UNTYPED, is_ordinary
 from ..inference.scope import Scope
-
-_DIRECTIONS = (
-    operators.asc_op,
-    operators.desc_op,
-    operators.nulls_first_op,
-    operators.nulls_last_op,
-)
 
 
 def labels_of(scope: Scope, values: Sequence[Element]) -> list[str] | None:
@@ -70,10 +61,7 @@ def sort_keys(scope: Scope, keys: Sequence[Element], by_name: bool = False) -> l
 
 
 def _sort_key(scope: Scope, key: Element, by_name: bool) -> Element:
-    value, directions = internals.referred_to(scope.compiler, key), []
-    while isinstance(value, UnaryExpression) and value.modifier in _DIRECTIONS:
-        directions.append(value.modifier)
-        value = internals.referred_to(scope.compiler, value.element)
+    value, directions = sort_value(scope.compiler, key)
     labels = None if is_ordinary(value) else labels_of(scope, (value,))
     if labels is None:
         return None

@@ -7,7 +7,9 @@ from sqlalchemy.sql import operators
 from sqlalchemy.sql.elements import ExpressionClauseList, OperatorExpression
 
 from ..inference.elements import ARITHMETIC, Element
+from ..inference.kinds import UNTYPED
 from ..inference.scope import Scope
+from .encodings import BYTES, encoding_of
 
 _LOOSER = {
     *ARITHMETIC,
@@ -24,12 +26,15 @@ _MAX_PLACES = 8  # with more, ordinary amounts would not fit a float's integers
 
 
 def concatenation(scope: Scope, element: Element) -> str | None:
-    """Compile `||` of a computed number. In SQLite it binds more tightly than `+` and `*`."""
+    """Compile `||`. In SQLite it gives a text for bytes, and binds more tightly than `+`."""
     parts = (
         element.clauses
         if isinstance(element, ExpressionClauseList)
         else (element.left, element.right)
     )
+    typed = [part for part in parts if scope.kind(part) is not UNTYPED]
+    if typed and all(encoding_of(scope, part) is BYTES for part in typed):
+        return f"CAST({' || '.join(map(scope.operand, parts))} AS BLOB)"
     if not any(isinstance(part, OperatorExpression) and part.operator in _LOOSER for part in parts):
         return None
     return " || ".join(map(scope.operand, parts))

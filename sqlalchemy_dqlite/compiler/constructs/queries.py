@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from sqlalchemy import CompoundSelect, Select, true
+from sqlalchemy import ColumnElement, CompoundSelect, Select, SelectBase, literal_column, true
+from sqlalchemy.sql import visitors
 
 from ...common import internals
 from ..inference.elements import Element
 from ..inference.scope import Scope
 from .unsupported import refusal
+
+#: What an UPDATE gets as its FROM, if it needs one.
+ONE_ROW = Select(literal_column("1").label("dqlite_one")).subquery("dqlite_one")
 
 
 def named_values(scope: Scope, values: Element, text: str) -> str:
@@ -40,3 +44,16 @@ def with_where(insert: Element) -> Element:
         if isinstance(query, Select) and query.whereclause is None:
             return internals.changed(insert, select=query.where(true()))
     return insert
+
+
+def with_old_rows(update: Element) -> Element:
+    """Give an UPDATE a FROM if a value has a subquery, which must not see the rows that it changes.
+
+    Only then does SQLite compute all values first.
+    """
+    for row in internals.rows_of(update):
+        for value in row.values():
+            is_computed = isinstance(value, ColumnElement) and not internals.is_plain_value(value)
+            if is_computed and any(isinstance(x, SelectBase) for x in visitors.iterate(value)):
+                return update.where(ONE_ROW.c.dqlite_one == literal_column("1"))
+    return update

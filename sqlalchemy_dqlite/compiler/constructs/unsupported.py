@@ -14,7 +14,8 @@ _REMEDIES = {
     "LATERAL": "use a correlated scalar subquery, or row_number() over a window. A function such as"
     " json_each() may refer to earlier tables without lateral()",
     "TABLESAMPLE": "use order_by(func.random()) with limit()",
-    "ANY": "use in_(), exists(), or a comparison with min() or max()",
+    "ANY": "use in_(), exists(), or a comparison with min() or max(). Search an ARRAY column with"
+    " func.json_each()",
     "ALL": "use not_in(), exists(), or a comparison with min() or max()",
     "ROLLUP": _SUBTOTALS,
     "CUBE": _SUBTOTALS,
@@ -36,6 +37,12 @@ _REMEDIES = {
     "DISTINCT ON": "select row_number().over(partition_by=..., order_by=...) in a subquery, and"
     " keep the rows where it is 1. For whole rows that differ, use distinct() without columns",
     "DISTINCT of a tuple": "count the rows of a subquery that has distinct()",
+    "array": "pass a list, or use func.json_array()",
+    "aggregate_order_by": "use the method aggregate_order_by() of the function",
+    "BYTEA": "use LargeBinary",
+    "INTERVAL": "use Interval",
+    "JSONB": "use JSON, or SQLAlchemy 2.1",
+    "TSVECTOR": "use a full-text table",
     "sequences": "use an integer primary key, or a counter in a table",
 }
 _GROUPINGS = {"rollup": "ROLLUP", "cube": "CUBE", "grouping_sets": "GROUPING SETS"}
@@ -46,6 +53,13 @@ _FOREIGN_OPERATOR = re.compile(r"[-<>|&]*[@#?^][-<>|&@#?]*|&&|&<|&>|!?~~?\*?|<->
 def refusal(construct: str) -> CompileError:
     """Return the error for a construct that SQLite lacks."""
     return CompileError(f"SQLite has no {construct}: {_REMEDIES[construct]}")
+
+
+def unknown(element: Element) -> CompileError:
+    """Return the error for a construct or a type that no method compiles."""
+    name = element.__visit_name__
+    remedy = 'choose another, or give it a form for "dqlite" by with_variant() or @compiles'
+    return CompileError(f"SQLite has no {name}: {_REMEDIES.get(name, remedy)}")
 
 
 def construct_of(call: Element) -> str | None:

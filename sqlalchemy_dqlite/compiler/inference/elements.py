@@ -40,6 +40,12 @@ MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _RETURN_ANY_ARGUMENT = {"coalesce", "ifnull", "greatest", "least", "max", "min"}
 _RETURN_FIRST_ARGUMENT = {"lag", "lead", "first_value", "last_value", "nth_value", "nullif"}
 _WRAPPERS = (Grouping, Label)
+_DIRECTIONS = (
+    operators.asc_op,
+    operators.desc_op,
+    operators.nulls_first_op,
+    operators.nulls_last_op,
+)
 
 
 def bare(element: Element) -> Element:
@@ -75,6 +81,15 @@ def origins_of(element: Element) -> list[Element]:
     elif is_distinct(element):
         parts = (element.element,)
     return [each for part in parts for each in origins_of(part)] or [element]
+
+
+def sort_value(compiler: Any, key: Element) -> tuple[Element, list[Any]]:
+    """Return the expression by which a key of ORDER BY sorts, and its directions from outside."""
+    value, directions = internals.referred_to(compiler, key), []
+    while isinstance(value, UnaryExpression) and value.modifier in _DIRECTIONS:
+        directions.append(value.modifier)
+        value = internals.referred_to(compiler, value.element)
+    return value, directions
 
 
 def operands_of(element: Element) -> Sequence[Element]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum, auto
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sqlalchemy import types
 from sqlalchemy.sql import operators
@@ -16,9 +16,6 @@ from .elements import (
     alternatives_of,
     arguments_of,
 )
-
-if TYPE_CHECKING:
-    pass
 
 type Type = types.TypeEngine[Any]
 
@@ -52,6 +49,8 @@ _ORDINARY_TYPES = {
     types.INTEGER, types.BIGINT, types.VARCHAR, types.TEXT,
 }  # fmt: skip
 _COMPUTING = {*ARITHMETIC, operators.floordiv, operators.mod}
+#: The signs of `astext`.
+AS_TEXT = ("->>", "#>>")
 BOOLEAN_AGGREGATES = {"bool_and": "min", "every": "min", "bool_or": "max"}
 
 
@@ -72,6 +71,8 @@ def is_ordinary(element: Element) -> bool:
         sources = internals.proxied_by(element)
         return not sources or are_ordinary(sources)
     if form == "binary":
+        if getattr(element.operator, "opstring", None) in AS_TEXT:
+            return False
         is_arithmetic = element.operator in _COMPUTING
         return not is_arithmetic or (is_ordinary(element.left) and is_ordinary(element.right))
     if form in ("grouping", "label"):

@@ -10,12 +10,15 @@ from sqlalchemy import (
     Column,
     Float,
     Identity,
+    Index,
     Integer,
     LargeBinary,
     Numeric,
+    PrimaryKeyConstraint,
     Sequence,
     String,
     Table,
+    UniqueConstraint,
 )
 from sqlalchemy.engine import Dialect
 from sqlalchemy.exc import CompileError
@@ -24,11 +27,12 @@ from sqlalchemy.schema import ExecutableDDLElement
 from ...common import internals
 from ...common.meaning import meaning_of
 from ...common.warn import warn_once
+from ...types.colspecs import name_on_postgresql
 from ...types.value_rules import rule_for
 from .defaults import problem_of_constant
 
 if TYPE_CHECKING:
-    from sqlalchemy import Index, UpdateBase
+    from sqlalchemy import UpdateBase
     from sqlalchemy.schema import ColumnCollectionConstraint
     from sqlalchemy.sql.base import DialectKWArgs
     from sqlalchemy.types import TypeEngine
@@ -83,6 +87,23 @@ def check_options(dialect: Dialect, item: DialectKWArgs, *, in_revision: bool = 
 
     if isinstance(item, Table):
         _check_parts(dialect, item)
+    elif isinstance(item, PrimaryKeyConstraint | UniqueConstraint) or (
+        isinstance(item, Index) and item.unique
+    ):
+        _check_unique_documents(dialect, item)
+
+
+def _check_unique_documents(dialect: Dialect, key: Any) -> None:
+    """Refuse a key on JSONB. Sorting its keys for storing would hide the rows of other writers."""
+    for part in getattr(key, "expressions", key.columns):
+        is_jsonb = isinstance(part, Column) and name_on_postgresql(part.type) == "JSONB"
+        if is_jsonb and meaning_of(dialect).translates_ddl:
+            refuse_or_warn(
+                dialect,
+                f"{_label(key)} would take two documents in {part.name} that differ only in the"
+                " order of their keys: put the key on a text column that holds"
+                " json.dumps(document, sort_keys=True)",
+            )
 
 
 def refused_condition(dialect: DialectArg, index: Index) -> Any:

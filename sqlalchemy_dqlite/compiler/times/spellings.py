@@ -85,13 +85,18 @@ def all_in_list(scope: Scope, items: Element) -> str:
     return each_in_list(scope, items, [each.format(text) for each in _SPELLINGS])
 
 
+def rows_of_list(scope: Scope, items: Element) -> str:
+    """Compile the list of an IN as a table with `column1`. An empty one gets `NO_ROW`."""
+    return f"(VALUES {scope.sql(type_coerce(items, ListItem(items.type)))[1:-1]})"
+
+
 def each_in_list(scope: Scope, items: Element, forms: Sequence[str]) -> str:
     """Compile the list of an IN as a subquery that has each item in each of these forms."""
-    rows = scope.sql(type_coerce(items, ListItem(items.type)))[1:-1]
+    rows = rows_of_list(scope, items)
     cases = " ".join(f"WHEN {n} THEN {f.format('items.column1')}" for n, f in enumerate(forms))
     numbers = ", ".join(f"({n})" for n in range(len(forms)))
     return (
-        f"(SELECT CASE spellings.column1 {cases} END FROM (VALUES {rows}) AS items,"  # noqa: S608
+        f"(SELECT CASE spellings.column1 {cases} END FROM {rows} AS items,"  # noqa: S608
         f" (VALUES {numbers}) AS spellings WHERE items.column1 IS NOT {NO_ROW})"
     )
 

@@ -7,11 +7,12 @@ from collections.abc import Set as AbstractSet
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.sql.ddl import Column, Definition
+from dqlite_dbapi.sql.ddl import Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold, literal
 from dqlite_dbapi.sql.index_parts import IndexParts
 from dqlite_dbapi.sql.virtual_tables import is_virtual
 
+from ...common.key_names import postgresql_names
 from ...transactions.execution_options import read_consistency
 
 if TYPE_CHECKING:
@@ -57,6 +58,19 @@ class StoredTables:
         """Begin with nothing known."""
         self._known: dict[str, Stored] = {}
         self._indexes: dict[str, list[IndexParts]] = {}
+        self._keys: dict[tuple[str, str], list[str]] = {}
+
+    def key_columns(self, context: Context, table: str, name: str) -> list[str] | None:
+        """Return the columns of the primary or unique key that has a name; None if none has."""
+        if (table, name) not in self._keys:
+            for _, is_view, sql in read_rows(context, _DEFINITIONS.format(literal(table))):
+                if is_view or is_virtual(sql.decode()):
+                    continue
+                stored = Definition.parse(table, sql.decode())
+                names = postgresql_names(stored)
+                for key, column in stored.clauses("PRIMARY", "UNIQUE"):
+                    self._keys[table, key.name or names[key]] = columns_of(key, column)
+        return self._keys.get((table, name))
 
     def unique_indexes(self, context: Context, table: str) -> list[IndexParts]:
         """Return the indexes that CREATE UNIQUE INDEX has given to a table."""

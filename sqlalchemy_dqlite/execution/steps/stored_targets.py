@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from sqlalchemy.exc import CompileError, InvalidRequestError
 
+from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.identifiers import fold
 from dqlite_dbapi.sql.index_parts import IndexParts, meaning
 
@@ -44,6 +45,8 @@ def _sql_for(target: Target, context: StepContext) -> str:
 def _stored(target: Target, context: StepContext, values: dict[str, Any]) -> IndexParts:
     """Return the stored index that the target means, or else the target itself."""
     table, tables = target.table, context.dialect.stored_columns
+    if target.constraint and (names := tables.key_columns(context, table.name, target.constraint)):
+        return IndexParts([*map(quoted, names)], None)
     columns = frozenset(fold(each.name) for each in table.c)
 
     def meaning_of(parts: IndexParts) -> object:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from itertools import count
 from typing import Any
 
 import sqlalchemy as sa
@@ -15,9 +14,9 @@ from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import unquoted
 
+from ...common.key_names import name_columns
+
 _PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
-_SUFFIXES = {"FOREIGN": "fkey", "UNIQUE": "key", "CHECK": "check", "PRIMARY": "pkey"}
-_MAX_POSTGRESQL_NAME = 63  # bytes
 _NAME_COMMENT = re.compile(r"/\* ((?:fk|uq)_.*?) \*/", re.DOTALL)
 
 
@@ -41,42 +40,8 @@ def default_names(table: Definition, clause: Clause, column: Column | None) -> l
 
 def _current_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
     parents = [None, clause.parent[0]] if clause.kind == "FOREIGN" else [None]
-    names = _name_columns(table, clause, column)
+    names = name_columns(table, clause, column)
     return [default_name(clause.kind, table.name, names, parent) for parent in parents]
-
-
-def _name_columns(table: Definition, clause: Clause, column: Column | None) -> list[str]:
-    """The columns that go into the name of a constraint."""
-    columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
-    return list(dict.fromkeys(each.name for each in columns if each is not None))
-
-
-def postgresql_names(table: Definition) -> dict[Clause, str]:
-    """Return the name that PostgreSQL would have given to each constraint without one."""
-    taken = {clause.name for clause, _ in table.clauses()}
-    names = {}
-    for clause, column in table.clauses(*_SUFFIXES):
-        if clause.name is None:
-            listed = _name_columns(table, clause, column)
-            middle = "" if clause.kind == "CHECK" and len(listed) > 1 else "_".join(listed)
-            suffixes = (f"{_SUFFIXES[clause.kind]}{number or ''}" for number in count())
-            choices = (_shortened(table.name, middle, suffix) for suffix in suffixes)
-            names[clause] = next(name for name in choices if name not in taken)
-            taken.add(names[clause])
-    return names
-
-
-def _shortened(table: str, columns: str, suffix: str) -> str:
-    """Join the parts of a name. PostgreSQL shortens the longer one until the whole fits."""
-    first = table.encode()
-    second = columns.encode()
-    while len(first) + len(second) + len(suffix) + 1 + bool(columns) > _MAX_POSTGRESQL_NAME:
-        if len(first) > len(second):
-            first = first[:-1]
-        else:
-            second = second[:-1]
-    parts = first.decode(errors="ignore"), second.decode(errors="ignore"), suffix
-    return "_".join(filter(None, parts))
 
 
 def store_name(table: Definition, clause: Clause, name: str) -> None:

@@ -16,6 +16,7 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
 from dqlite_dbapi.sql.identifiers import fold, items, normalized, parentheses, unquoted, with_names
 
 from ...common import internals
+from ...common.key_names import postgresql_names
 from ...compiler.constructs import uuids
 from ...compiler.schema.ignored_options import check_default, check_sequence
 from ..common.compile_definitions import (
@@ -27,7 +28,7 @@ from ..common.compile_definitions import (
     reflected_type,
     stub_column,
 )
-from ..common.constraint_names import default_names, postgresql_names, store_name
+from ..common.constraint_names import default_names, store_name
 from ..common.log import log
 from ..common.strict_mode import follows_sqlite, refuse
 from ..conversion.convert import Conversions

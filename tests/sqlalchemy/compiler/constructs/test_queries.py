@@ -91,3 +91,19 @@ LACKING = {
 def test_what_sqlite_lacks_is_refused_with_a_remedy(connection, construct):
     with pytest.raises(sa.exc.CompileError, match=f"SQLite has no {construct}.* [a-z]+ "):
         connection.execute(LACKING[construct])
+
+
+@pytest.mark.parametrize("form", ["alias in the subquery", "alias as the target", "run late"])
+def test_subquery_of_an_update_sees_the_rows_from_before_it(connection, form):
+    songs = sa.Table(
+        "songs", sa.MetaData(), sa.Column("id", sa.Integer), sa.Column("n", sa.Integer)
+    )
+    songs.create(connection)
+    connection.execute(songs.insert(), [{"id": n, "n": n} for n in (1, 2, 3)])
+    target, read = (songs.alias(), songs) if "target" in form else (songs, songs.alias())
+    count = sa.select(sa.func.count()).select_from(read)
+    place = count.where(read.c.n <= target.c.n).scalar_subquery()
+    if form == "run late":
+        place = sa.case((target.c.n < 3, target.c.n), else_=count.where(read.c.n < 9).label("c"))
+    assert connection.execute(sa.update(target).values(n=place * 10)).rowcount == 3
+    assert connection.scalars(sa.select(songs.c.n).order_by("id")).all() == [10, 20, 30]
