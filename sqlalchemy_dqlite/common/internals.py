@@ -79,6 +79,7 @@ NAMES = {
     "sqlalchemy.orm.persistence": "(_emit_insert_table) (_emit_update_table)",
     "sqlalchemy.dialects.sqlite.json": "JSONIndexType._format_value JSONPathType._format_value",
     "sqlalchemy.sql.schema": "(_type_bound) (_create_rule) (_column_flag) (_ddl_if)",
+    "sqlalchemy.sql.sqltypes": "ARRAY._apply_item_processor",
     "sqlalchemy.sql.type_api": "TypeEngine._variant_mapping TypeEngine._isnull",
     "sqlalchemy.sql.selectable": "Select._for_update_arg Select._has_row_limiting_clause"
     " Select._fetch_clause Select._fetch_clause_options Select._offset_clause"

@@ -15,7 +15,7 @@ from sqlalchemy.dialects.sqlite.json import JSONIndexType, JSONPathType
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from ..common import internals
-from .times import DateTime, Time, Timestamp
+from .times import Date, DateTime, Time, Timestamp
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Dialect
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from ..common.typing_aliases import DialectArg
 
 _Processor = Callable[[Any], Any]
+#: The types that store bytes.
+BINARY = (types.LargeBinary, types.BINARY, types.VARBINARY)
 _JSON_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?")
 
 
@@ -101,6 +103,7 @@ def _is_rounded(document: str) -> bool:
 
 COLSPECS = {
     **SQLiteDialect_pysqlite.colspecs,
+    types.Date: Date,
     types.DateTime: DateTime,
     types.TIMESTAMP: Timestamp,
     types.Time: Time,

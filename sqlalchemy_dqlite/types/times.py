@@ -10,11 +10,13 @@ from collections.abc import Callable
 from datetime import UTC, datetime, time, timedelta
 from typing import TYPE_CHECKING, Any
 
+from sqlalchemy import types
 from sqlalchemy.dialects import sqlite
 
 from dqlite_dbapi import DataError
 
 from ..common import internals
+from ..common.meaning import meaning_of
 
 if TYPE_CHECKING:
     from ..common.typing_aliases import DialectArg
@@ -39,11 +41,13 @@ class DateTime(sqlite.DATETIME):
         """Return the function that converts a datetime for storing."""
         store: _Processor = super().bind_processor(dialect)  # type: ignore[assignment]
         is_iso = internals.storage_format(self) == internals.storage_format(sqlite.DATETIME)
-        zone = dialect.timezone
+        zone, takes_texts = dialect.timezone, meaning_of(dialect).translates_expressions
 
         def process(value: Any) -> object:
             if type(value) is datetime and value.tzinfo is None and is_iso:
                 return value.isoformat(" ", "microseconds")  # the same text, in half the time
+            if takes_texts and isinstance(value, str):
+                value = parse_time(value, self)
             if zone == "utc" or not has_other_zone(value):
                 return store(naive_utc(value))
             utc, local = store(naive_utc(value)), store(value)
@@ -77,6 +81,19 @@ class Timestamp(DateTime):
         return naive_utc if dialect.timezone == "utc" else lambda value: value
 
 
+class Date(sqlite.DATE):
+    """Leaves the format to the driver if the engine has `native_datetime`."""
+
+    def bind_processor(self, dialect: DialectArg) -> _Processor | None:
+        """Return the function that converts a date for storing."""
+        store: _Processor = super().bind_processor(dialect)  # type: ignore[assignment]
+        return None if dialect.native_datetime else _taking_texts(dialect, self, store)
+
+    def result_processor(self, dialect: DialectArg, coltype: object) -> Any:
+        """Return the function that converts a stored text."""
+        return None if dialect.native_datetime else super().result_processor(dialect, coltype)
+
+
 class Time(sqlite.TIME):
     """Refuses to lose an offset."""
 
@@ -84,7 +101,7 @@ class Time(sqlite.TIME):
         """Return the function that converts a time for storing."""
         store: _Processor = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
         if not self.timezone or dialect.timezone == "naive":
-            return store
+            return _taking_texts(dialect, self, store)
 
         def process(value: object) -> object:
             if isinstance(value, time) and value.utcoffset():
@@ -94,7 +111,29 @@ class Time(sqlite.TIME):
                 )
             return store(value)
 
-        return process
+        return _taking_texts(dialect, self, process)
+
+
+def _taking_texts(dialect: DialectArg, type_: Any, store: _Processor) -> _Processor:
+    if not meaning_of(dialect).translates_expressions:
+        return store
+    return lambda value: store(parse_time(value, type_) if isinstance(value, str) else value)
+
+
+def parse_time(text: str, type_: Any) -> datetime | time:
+    """Read a text in ISO format; raises `DataError` for any other.
+
+    As on PostgreSQL, its offset counts only for a type with a time zone.
+    """
+    is_clock = isinstance(type_, types.Time)
+    try:
+        value = (time if is_clock else datetime).fromisoformat(text.strip())
+    except ValueError:
+        example = "09:30:00" if is_clock else "2026-01-31 or 2026-01-31T09:30:00+02:00"
+        raise DataError(
+            f"cannot read {text!r:.80} as a time", hint=f"write it in ISO format, like {example}"
+        ) from None
+    return value if getattr(type_, "timezone", False) else value.replace(tzinfo=None)
 
 
 def is_aware(value: object) -> bool:

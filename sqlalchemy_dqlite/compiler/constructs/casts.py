@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime, time
 from functools import partial
 from typing import Any
 
@@ -19,35 +18,16 @@ from ..inference.kinds import (
     TIME,
     TIMES,
     Kind,
-    Type,
     is_ordinary,
 )
 from ..inference.scope import Scope
 from ..schema.default_constants import TRUE_WORDS
 from ..times.arithmetic import microseconds, whole_seconds, witness
 from ..times.microseconds import DAY, checked, from_text, remainder, to_text
+from .time_texts import TextOrTime
 
 Conversion = Callable[[Scope, Element], str]
-_PARSERS: dict[Kind, Callable[[str], object]] = {
-    DATETIME: datetime.fromisoformat,
-    DATE: datetime.fromisoformat,
-    TIME: time.fromisoformat,
-}
-
-
-class _TextOrTime(types.TypeDecorator[Any]):
-    """Takes a text too, as in `cast("2024-03-01", Date)`, whose parameter gets the cast's type."""
-
-    impl: Any = types.NullType
-    cache_ok = True
-
-    def __init__(self, impl: Type, kind: Kind) -> None:
-        self.impl = impl
-        self.kind = kind
-
-    def process_bind_param(self, value: object, dialect: object) -> object:
-        """Return a time; raises `ValueError` for a text that is not in ISO format."""
-        return _PARSERS[self.kind](value) if isinstance(value, str) else value
+_DOCUMENTS = (types.JSON, types.ARRAY)
 
 
 def is_plain(cast: Cast[Any]) -> bool:
@@ -75,8 +55,10 @@ def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
         return lambda scope, value: f"({scope.operand(value)} != 0)"
     if isinstance(target, types.Uuid) and isinstance(source, types.String):
         return lambda scope, value: f"lower(replace({scope.sql(value)}, '-', ''))"
-    if isinstance(target, types.JSON) and isinstance(source, types.JSON):
+    if isinstance(target, _DOCUMENTS) and isinstance(source, _DOCUMENTS):
         return _unchanged
+    if isinstance(target, types.ARRAY):
+        raise CompileError(f"cannot cast {cast.clause.type!r} to an ARRAY: pass a list")
     if isinstance(target, types.JSON) and source_kind not in NUMBERS:
         return lambda scope, value: f"json({scope.sql(value)})"
     return None
@@ -93,8 +75,9 @@ def _unchanged(scope: Scope, value: Element) -> str:
 
 def _to_time(scope: Scope, value: Element, kind: Kind) -> str:
     source = scope.kind(value)
-    if source is kind and kind in _PARSERS and isinstance(value, BindParameter):
-        value = type_coerce(value, _TextOrTime(value.type, kind))
+    if source is kind and kind is not INTERVAL and isinstance(value, BindParameter):
+        is_bare = not isinstance(value.type, types.TypeDecorator)
+        value = type_coerce(value, TextOrTime(value.type)) if is_bare else value
     if source is kind:
         return _unchanged(scope, value)
     if INTERVAL in (kind, source) and {kind, source} != {INTERVAL, TIME}:

@@ -13,7 +13,7 @@ from sqlalchemy import BinaryExpression, BindParameter, Cast, ColumnClause, Type
 from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import operators
 
-from ...types.colspecs import name_on_postgresql
+from ...types.colspecs import BINARY, name_on_postgresql
 from ..inference.elements import Element, alternatives_of, origins_of, sort_value
 from ..inference.kinds import TIMES, is_ordinary
 from ..inference.scope import Scope
@@ -145,7 +145,7 @@ def _of_type(scope: Scope, type_: Any) -> Encoding | None:
         return LIST
     if isinstance(stored, types.JSON):
         return JSONB if theirs == "JSONB" else JSON
-    if isinstance(stored, types.LargeBinary | types.BINARY | types.VARBINARY):
+    if isinstance(stored, BINARY):
         return BYTES
     if isinstance(stored, types.Uuid):
         return UUID

@@ -6,6 +6,7 @@ could not read `'30 minutes'`.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,9 +18,11 @@ from uuid import UUID
 from sqlalchemy import types
 from sqlalchemy.engine import Dialect
 
+from dqlite_dbapi import DataError
 from dqlite_dbapi.sql.identifiers import literal
 
-from ...types.colspecs import stored_type
+from ...types.arrays import JsonArray
+from ...types.colspecs import BINARY, stored_type
 from ...types.decimals import ExactNumeric, scale_of
 
 #: The words that PostgreSQL takes for a Boolean.
@@ -53,6 +56,7 @@ _PART = re.compile(
     rf"([-+]?)(\d+):(\d+)(?::(\d+\.?\d*))?(?![\d.])[ ,]*|({_DIGITS}) *([a-z]*)[ ,]*", re.A
 )
 _ISO_DURATION = re.compile(rf"p((?:{_DIGITS}[wd])*)(?:t((?:{_DIGITS}[hms])+))?")
+_ITEM = re.compile(r'"((?:[^"\\]|\\.)*)"|[^{},"\s](?:[^{},"]*[^{},"\s])?|[{}]', re.S)
 _BYTE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 
 
@@ -206,14 +210,43 @@ def _json(text: str, type_: Any, dialect: Dialect) -> str:
     return text
 
 
+def _array(text: str, type_: Any, dialect: Dialect) -> str:
+    """Read `{a,"b c"}`. JSON stays as it is: that is how a reflected table has it."""
+
+    def as_json(part: re.Match[str]) -> str:
+        if part[1] is not None:
+            return json.dumps(re.sub(r"\\(.)", r"\1", part[1], flags=re.S))
+        return {"{": "[", "}": "]", "null": "null"}.get(part[0].lower()) or json.dumps(part[0])
+
+    def value_of(item: Any) -> Any:
+        if isinstance(item, list):
+            return [*map(value_of, item)]
+        if item is not None and isinstance(stored, types.Boolean):
+            return _boolean(item, stored, dialect) == "1"
+        return _bytes(item) if item is not None and isinstance(stored, BINARY) else item
+
+    if text.startswith("["):
+        type_.result_processor(dialect, None)(text)
+        return text
+    stored = stored_type(type_.item_type, dialect)
+    try:
+        items = value_of(json.loads(_ITEM.sub(as_json, text)))
+        return literal(type_.bind_processor(dialect)(items))
+    except DataError, LookupError, TypeError:
+        raise ValueError(text) from None
+
+
 def _binary(text: str, type_: Any, dialect: Dialect) -> str:
+    return f"(x'{_bytes(text).hex()}')"
+
+
+def _bytes(text: str) -> bytes:
     def byte(escape: re.Match[bytes]) -> bytes:
         if escape[1] is None:
             raise ValueError(text)
         return b"\\" if escape[1] == b"\\" else bytes([int(escape[1], 8)])
 
-    value = bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE.sub(byte, text.encode())
-    return f"(x'{value.hex()}')"
+    return bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE.sub(byte, text.encode())
 
 
 _TIMES = (types.Date, types.Time, types.DateTime)
@@ -221,7 +254,7 @@ _TIMES = (types.Date, types.Time, types.DateTime)
 _READERS: dict[Any, Callable[[str, Any, Dialect], str]] = {
     types.Date: _date, types.Time: _time, types.DateTime: _datetime, types.Uuid: _uuid,
     types.Boolean: _boolean, ExactNumeric: _decimal, types.JSON: _json,
-    (types.LargeBinary, types.BINARY, types.VARBINARY): _binary,
+    BINARY: _binary, JsonArray: _array,
 }  # fmt: skip
 _PROBLEMS: dict[object, str] = {
     _date: "it is no date. Write it like '2026-01-31'",
@@ -238,5 +271,6 @@ _PROBLEMS: dict[object, str] = {
     _boolean: "it is no Boolean. Write 'true' or 'false'",
     _decimal: "it is no number. Write it like '19.99'",
     _json: "it is no JSON document. Write it like '{}', or a string like '\"text\"'",
+    _array: "it is no list of the items' type. Write it like '{}' or '{1,2}'",
     _binary: "it has a stray backslash. Write the bytes in hexadecimal, like '\\x00ff'",
 }

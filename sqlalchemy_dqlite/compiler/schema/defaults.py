@@ -25,6 +25,13 @@ _TYPED_LITERAL = re.compile(
     r"(?P<type>date|interval|uuid|time(?:stamp)?(?:tz| with\w* time zone)?)\s*(?P<value>'[^']*')",
     re.I,
 )
+_CONSTANT = r"'(?:[^']|'')*'|[-\d.]+|true|false|null"
+_ANY_CAST = r"(?:\s*::\s*[\w \".]+(?:\([\d, ]+\))?(?:\[\])*)?"
+_ARRAY = re.compile(
+    rf"(?:(?P<value>'(?:[^']|'')*')|array\s*\[(?P<items>(?:\s*(?>{_CONSTANT}){_ANY_CAST}\s*,?)*+)\])"
+    + _ANY_CAST,
+    re.I,
+)
 #: The types whose literals need no cast. A pattern limits the casts, as `type 'value'`.
 _CASTS: dict[Any, str] = {
     (types.String, types.JSON, types.Uuid, types.Boolean, types.LargeBinary): "",
@@ -70,8 +77,9 @@ def translate_default(
     """
     stored = stored_type(type_, dialect)
     value = _without_parentheses(sql)
-    if literal := _without_cast(value, stored):
-        sql = value = literal
+    is_array = isinstance(stored, types.ARRAY)
+    if bare := _array_literal(value) if is_array else _without_cast(value, stored):
+        sql = value = bare
 
     compact = "".join(value.lower().split())
     if _NOW.fullmatch(compact):
@@ -85,7 +93,7 @@ def translate_default(
     if _RANDOM_UUID.fullmatch(compact) and isinstance(stored, types.Uuid | types.String):
         return random_uuid(hyphens=isinstance(stored, types.String))
 
-    if literal or not as_on_a_file or isinstance(stored, types.Boolean | types.Uuid):
+    if bare or not as_on_a_file or isinstance(stored, types.Boolean | types.Uuid):
         with suppress(ValueError):
             if constant := stored_constant(value, type_, dialect):
                 return constant
@@ -142,6 +150,18 @@ def _without_cast(sql: str, stored: types.TypeEngine[Any]) -> str | None:
         if any(isinstance(stored, kind) and re.match(ok, cast) for kind, ok in _CASTS.items()):
             return found["value"]
     return None
+
+
+def _array_literal(sql: str) -> str | None:
+    """Return `'{1,2}'` for that literal with a cast, and for `ARRAY[1, 2]`."""
+    found = _ARRAY.fullmatch(sql)
+    if found is None or found["value"]:
+        return found and found["value"]
+    items = (
+        f'"{re.sub(r'["\\]', r"\\\g<0>", item[1:-1])}"' if item[0] == "'" else item
+        for item in re.findall(f"({_CONSTANT}){_ANY_CAST}", found["items"], re.I)
+    )
+    return f"'{{{','.join(items)}}}'"
 
 
 def fit_to_column(sql: str, type_: types.TypeEngine[Any], *, is_datetime: bool = False) -> str:
