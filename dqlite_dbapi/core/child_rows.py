@@ -26,7 +26,9 @@ SELECT 'key', CAST(key."table" AS BLOB), CAST(child.name AS BLOB)
 FROM sqlite_master AS child CROSS JOIN pragma_foreign_key_list(child.name, 'main') AS key
 WHERE child.type = 'table' AND child.sql LIKE '%references%'
   AND key.on_delete NOT IN ('NO ACTION', 'RESTRICT')
-UNION ALL SELECT type, CAST(tbl_name AS BLOB), CAST(sql AS BLOB) FROM sqlite_master
+  AND key."table" COLLATE NOCASE IN (SELECT name FROM sqlite_master)
+UNION ALL SELECT type, CAST(tbl_name AS BLOB), CAST(sql AS BLOB)
+FROM (SELECT * FROM sqlite_master UNION ALL SELECT * FROM sqlite_temp_master)
 WHERE type = 'trigger' OR (type = 'table' AND sql LIKE '%conflict%replace%')
 """)
 _IS_DDL = re.compile("create|alter|drop", re.IGNORECASE)
@@ -47,7 +49,8 @@ def count_allowed(executor: LeaderSession, texts: Sequence[str]) -> Flow[int]:
     has_ddl = False
     for count, sql in enumerate(texts):
         is_suspect = is_guarded and (session.may_replace or _MAY_REMOVE.search(sql))
-        if is_suspect and (target := lookup(sql).written) and _is_asked_for(executor, target):
+        target = lookup(sql).written if is_suspect else None
+        if target and (target.verb == "DROP" or not executor.options.foreign_keys):
             if has_ddl:
                 return count
             parents = parents or (yield from _read_parents(executor))
@@ -57,14 +60,8 @@ def count_allowed(executor: LeaderSession, texts: Sequence[str]) -> Flow[int]:
                 raise error
         if _IS_DDL.match(sql):
             has_ddl = session.may_replace = True
+            executor.ddl_in = executor.transaction.serial
     return len(texts)
-
-
-def _is_asked_for(executor: LeaderSession, target: Target) -> bool:
-    """Whether the connection wants its children kept. `OR ABORT` and its like replace nothing."""
-    if target.verb == "DROP":
-        return True
-    return not executor.options.foreign_keys and target.on_conflict in ("", "REPLACE")
 
 
 class _Parents:
@@ -101,8 +98,8 @@ class _Parents:
             child = self._children[parent][0] if parent else None
             what = "replace rows of"
             hint = (
-                "write an upsert, INSERT ... ON CONFLICT DO UPDATE. If the REPLACE stands in the"
-                " table or in a trigger, write INSERT OR ABORT or UPDATE OR ABORT. To run the"
+                "write an upsert, INSERT ... ON CONFLICT DO UPDATE, also in a trigger. If the table"
+                " has ON CONFLICT REPLACE, write INSERT OR ABORT or UPDATE OR ABORT. To run the"
                 " action, connect with foreign_keys=true;"
             )
         if child is None:
@@ -116,9 +113,10 @@ class _Parents:
 
     def _replaced(self, target: Target) -> str:
         """Return a parent whose rows a write or one of its triggers may replace, or ""."""
-        writes = [(target.table, target.on_conflict == "REPLACE", target.verb == "DELETE")]
-        for table, has_clause, only_deletes in writes:  # which grows by those of triggers
-            replaces = (has_clause or table in self._replacing) and not only_deletes
+        is_harmless = target.verb == "DELETE" or target.on_conflict not in ("", "REPLACE")
+        writes = [(target.table, target.on_conflict == "REPLACE", is_harmless)]
+        for table, has_clause, is_harmless in writes:  # which grows by those of triggers
+            replaces = (has_clause or table in self._replacing) and not is_harmless
             if replaces and table in self._children:
                 return table
             for names in map(scan, self._triggers.get(table, ())):
@@ -154,5 +152,6 @@ def _read_parents(executor: LeaderSession) -> Flow[_Parents]:
         chunk = yield from session.next_chunk()
         rows += chunk.rows
     parents = _Parents(rows)
-    session.may_replace = parents.have_hidden_replace
+    may_be_undone = transaction.is_open and executor.ddl_in == transaction.serial
+    session.may_replace = parents.have_hidden_replace or may_be_undone
     return parents

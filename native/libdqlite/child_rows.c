@@ -26,6 +26,13 @@ void keep_children(sqlite3 *db, int statements)
 	}
 }
 
+/* Whether PRAGMA defer_foreign_keys = OFF would forget orphans, which the guard may have left in place of an action. */
+int has_deferred_orphans(sqlite3 *db)
+{
+	return sqlite3_get_clientdata(db, KEY) != NULL && (db->flags & SQLITE_DeferFKs) != 0 &&
+	       db->nDeferredImmCons + db->nDeferredCons > 0;
+}
+
 static Parse *if_guarded(Parse *p, int statement)
 {
 	return (SQLITE_PTR_TO_INT(sqlite3_get_clientdata(p->db, KEY)) & statement) != 0 ? p : NULL;

@@ -91,6 +91,12 @@ def as_operand(number: object) -> object:
     return number
 
 
+def has_scale(number: float, scale: int) -> bool:
+    """Whether a converted parameter has at most so many places."""
+    is_short = not isinstance(as_operand(number), str)
+    return is_short and round(number, scale) == number
+
+
 def for_column(column: str, type_: Any, given: Any) -> object:
     """Round a parameter to its column's scale. Raises `DataError` if the column cannot keep it."""
     number, scale = _converted(given), scale_of(type_)

@@ -65,8 +65,8 @@ LOADED = (5000, 50_000)
 #: These jobs run with the blocking driver and with asyncio.
 COSTS = [
     # Connecting
-    Cost(scripts.connect_and_query, FEW, connections=linear(1), requests=linear(4), **NO_COMMIT),
-    Cost(scripts.connect_and_write, FEW, connections=linear(1), requests=linear(6), **EACH_COMMITS),
+    Cost(scripts.connect_and_query, FEW, connections=linear(1), requests=linear(5), **NO_COMMIT),
+    Cost(scripts.connect_and_write, FEW, connections=linear(1), requests=linear(7), **EACH_COMMITS),
     Cost(orm.first_query_of_an_engine, FEW, connections=linear(1), requests=linear(6), **NO_COMMIT),
     Cost(orm.queries_without_a_pool, FEW, connections=linear(1), requests=linear(5), **NO_COMMIT),
 
@@ -89,19 +89,19 @@ COSTS = [
     Cost(scripts.batch, (127, 1000), requests=linear(1 / 126, plus=2), **ROWS_IN_ONE_COMMIT),
     Cost(scripts.batch_in_an_open_transaction, (12, 126, 127, 1000), requests=linear(1 / 126, plus=2), **NO_COMMIT),
 
-    # REPLACE and DROP TABLE, with the check for child rows
-    Cost(scripts.first_replace, (1,), requests=flat(5), **ONE_COMMIT),
+    # REPLACE and DROP TABLE, which the member keeps from child rows
+    Cost(scripts.first_replace, (1,), requests=flat(1), **ONE_COMMIT),
     Cost(scripts.autocommit_replaces, FEW, requests=linear(1), **EACH_COMMITS),
     Cost(scripts.replace_and_commit, FEW, requests=linear(2), **EACH_COMMITS),
-    Cost(scripts.concurrent_replace_and_commit, FEW, requests=linear(4), **EACH_COMMITS),
+    Cost(scripts.concurrent_replace_and_commit, FEW, requests=linear(2), **EACH_COMMITS),
     Cost(scripts.batch_of_replaces, (12, 125), requests=flat(1), **ONE_COMMIT),
-    Cost(scripts.autocommit_replaces_of_a_parent, FEW, requests=linear(6), **EACH_COMMITS),
-    Cost(scripts.replaces_of_a_parent_in_a_transaction, FEW, requests=linear(3, plus=3), **ONE_COMMIT),
-    Cost(scripts.script_of_replaces, (10, 100), requests=flat(8), **ONE_COMMIT),
-    Cost(scripts.drop_table_and_commit, FEW, requests=linear(4), **EACH_COMMITS),
+    Cost(scripts.autocommit_replaces_of_a_parent, FEW, requests=linear(1), **EACH_COMMITS),
+    Cost(scripts.replaces_of_a_parent_in_a_transaction, FEW, requests=linear(1, plus=1), **ONE_COMMIT),
+    Cost(scripts.script_of_replaces, (10, 100), requests=flat(1), **ONE_COMMIT),
+    Cost(scripts.drop_table_and_commit, FEW, requests=linear(2), **EACH_COMMITS),
 
     # The driver's pool
-    Cost(scripts.fill_a_pool, CLIENTS, connections=linear(1), requests=linear(3), **NO_COMMIT),
+    Cost(scripts.fill_a_pool, CLIENTS, connections=linear(1), requests=linear(4), **NO_COMMIT),
     Cost(scripts.pooled_queries, FEW, connections=flat(0), requests=linear(1), **NO_COMMIT),
     Cost(scripts.pooled_writes, FEW, connections=flat(0), requests=linear(2), **SMALL_COMMITS),
 

@@ -146,6 +146,8 @@ def _compare(scope: Scope, left: Element, sign: str, right: Element) -> _Compari
             return _Comparison(first, sign, second)
     elif kinds in _SPELLED or kinds == {INTERVAL}:
         return _compare_times(scope, left, sign, right)
+    elif kinds == {TIME, INTERVAL} and not scope.is_like_file:
+        raise CompileError("cannot compare a time of day with an interval: cast it to Interval")
     elif INTERVAL in kinds and not scope.is_like_file:
         _refuse_length_beside_number(scope, left, right)
         keep_numbers(scope, (left, right))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from sqlalchemy import Cast, CompoundSelect, DateTime, Enum
+from sqlalchemy.types import NullType
 
 from ...common import internals
 from ..inference.elements import Element, alternatives_of, bare, call_of, column_at, origins_of
-from ..inference.kinds import Type
+from ..inference.kinds import TIMES, Type
 from ..inference.scope import Scope
 from ..numbers import decimals
 from ..times.arithmetic import result_kind
@@ -26,15 +27,16 @@ def in_all_parts(scope: Scope, column: Element) -> Element:
 def result_type(scope: Scope, column: Element, guessed: Type) -> Type:
     """Return the type that reads a column; `guessed` is that of SQLAlchemy.
 
-    Only a UNION and what this package computes get another.
-    Programs read `func.date(at)` as a text.
+    Only times, a UNION that begins with NULL, and what this package computes get another.
     """
     if exact := decimals.result_type(scope, column, guessed):
         return exact
     kind, type_ = scope.inference.infer(column)
-    gains_zone = scope.inference.is_aware((kind, type_)) and isinstance(guessed, DateTime)
-    is_union = len(origins_of(column)) > 1 and not scope.is_like_file
-    if type_ is column.type or not (gains_zone or is_union or is_computed(scope, column)):
+    if scope.is_like_file:
+        is_wrong = scope.inference.is_aware((kind, type_)) and isinstance(guessed, DateTime)
+    else:
+        is_wrong = kind in TIMES or (isinstance(guessed, NullType) and len(origins_of(column)) > 1)
+    if type_ is column.type or not (is_wrong or is_computed(scope, column)):
         return guessed
     # As with PostgreSQL's driver, such a value passes no decorator, and an enum is its label.
     plain: Type | None = scope.inference.plain_type(type_)

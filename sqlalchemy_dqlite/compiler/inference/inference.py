@@ -124,7 +124,7 @@ class Inference:
             return given
 
         first, *others = origins_of(element)
-        derived = self._widest((first, *others)) if others else self._derive(first, given[0])
+        derived = self._of_union((first, *others)) if others else self._derive(first, given[0])
         if derived and (
             derived[0] is not given[0] or self.is_aware(derived) > self.is_aware(given)
         ):
@@ -199,6 +199,10 @@ class Inference:
         if declared is UNTYPED or declared in TIMES:
             return self._widest(alternatives_of(source))
         return None
+
+    def _of_union(self, parts: Sequence[Element]) -> tuple[Kind, Type] | None:
+        """Return what `_widest` does. No other type holds a text, as in a row of totals."""
+        return self._widest([each for each in parts if self.kind(each) is OTHER] or parts)
 
     def _widest(self, values: Iterable[Element]) -> tuple[Kind, Type] | None:
         """Return the kind and the type that hold each of these values."""

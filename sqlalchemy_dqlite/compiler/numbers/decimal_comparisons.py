@@ -18,7 +18,6 @@ from sqlalchemy import (
     ScalarSelect,
     UnaryExpression,
     UniqueConstraint,
-    type_coerce,
     types,
 )
 from sqlalchemy.engine import Dialect
@@ -28,12 +27,12 @@ from dqlite_dbapi.sql.identifiers import normalized
 from dqlite_dbapi.sql.rounding import MAX_PLACES
 
 from ...common import internals
-from ...types.decimals import Processor
+from ...types.decimals import Processor, has_scale
 from ..inference.decimal_kinds import is_stored, sources_of
 from ..inference.elements import MIRRORED, Element, bare
 from ..inference.kinds import INTEGER, Type
 from ..inference.scope import Scope
-from ..times.spellings import NO_ROW, ListItem
+from ..times.spellings import NO_ROW, rows_of_list
 from .decimals import exact, is_computed, nearest
 from .plain_sql import ANY_PLACES
 
@@ -55,7 +54,7 @@ class _Loosened(types.UserDefinedType[Any]):
 
         def process(value: Any) -> Any:
             number = value if convert is None else convert(value)
-            if not isinstance(number, float) or round(number, self.scale) == number:
+            if not isinstance(number, float) or has_scale(number, self.scale):
                 return number
             return -math.inf if self.sign == ">" else math.inf
 
@@ -108,7 +107,10 @@ def membership(scope: Scope, value: Element, sign: str, items: Element) -> str |
         if _scale(scope, items):
             named = f"SELECT NULL AS amount WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)}"  # noqa: S608
             read = f"numeric_value(numeric_read(amount, {_scale(scope, items)}))"
-            return f"{nearest(scope, value)} {sign} (SELECT {read} FROM ({named}))"  # noqa: S608
+            rows = f"(SELECT {read} AS column1 FROM ({named}))"  # noqa: S608
+            if sign == "IN" and scale and _is_indexed(value):
+                return f"{scope.operand(value)} IN {_stored_numbers(scope, value, rows, scale)}"
+            return f"{nearest(scope, value)} {sign} {rows}"
         is_join = any(map(is_stored, sources_of(items)))
         return (
             f"{nearest(scope, value)} {sign} {scope.sql(items)}" if scale and not is_join else None
@@ -119,18 +121,18 @@ def membership(scope: Scope, value: Element, sign: str, items: Element) -> str |
         listed = ", ".join(nearest(scope, each) for each in getattr(items, "clauses", ()))
         return f"{nearest(scope, value)} {sign} ({listed})" if listed else None
     if sign == "IN" and items.expanding and _is_indexed(value):
-        return f"{scope.operand(value)} IN {_stored_numbers(scope, value, items, scale)}"
+        rows = rows_of_list(scope, items)
+        return f"{scope.operand(value)} IN {_stored_numbers(scope, value, rows, scale)}"
     return f"{nearest(scope, value)} {sign} {scope.sql(items)}"
 
 
-def _stored_numbers(scope: Scope, value: Element, items: Element, scale: int) -> str:
-    """Compile a list as a subquery that looks up the stored numbers which stand for its items."""
+def _stored_numbers(scope: Scope, value: Element, rows: str, scale: int) -> str:
+    """Return a subquery that looks up the stored numbers which stand for the `column1` of rows."""
     (column,), preparer = sources_of(value), scope.compiler.preparer
-    rows = scope.sql(type_coerce(items, ListItem(items.type)))[1:-1]
     stored, item = f"stored.{preparer.quote(column.name)}", ANY_PLACES.format("items.column1")
     # An item that no row has becomes a text. So NULL gives the same answers as with the list.
     return (
-        f"(SELECT iif({item} IS NULL, NULL, ifnull({stored}, '')) FROM (VALUES {rows}) AS items"  # noqa: S608
+        f"(SELECT iif({item} IS NULL, NULL, ifnull({stored}, '')) FROM {rows} AS items"  # noqa: S608
         f" LEFT JOIN {preparer.format_table(column.table)} AS stored ON {stored} BETWEEN"
         f" numeric_low({item}, {scale}) AND numeric_high({item}, {scale})"
         f" WHERE {item} IS NOT {NO_ROW})"

@@ -143,7 +143,7 @@ def _refuse_misread(scope: Scope, element: Element) -> None:
             " give it a type, as with cast(..., Integer) or type_=Date"
         )
     # A difference is an interval too, even of times whose format is not known here.
-    if not operands or INTERVAL not in map(scope.kind, (element, *operands)):
+    if not operands or {INTERVAL, TIME}.isdisjoint(map(scope.kind, (element, *operands))):
         return
     stored = [stored_type(each.type, scope.compiler.dialect) for each in operands]
     if any(isinstance(each, types.DateTime | types.Time) for each in stored):

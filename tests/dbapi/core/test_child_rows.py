@@ -266,3 +266,33 @@ def test_without_the_guard_a_key_that_is_committed_during_the_wait_counts(
                 result.exception(0.01)
         writer.commit()
         assert isinstance(result.exception(), NotSupportedError)
+
+
+@pytest.mark.parametrize("sql", [OTHER_KEY, "DROP TABLE product"])
+def test_the_end_of_deferring_forgets_no_orphans(connect, sql):
+    connection = fill(connect(autocommit=True))
+    script = "BEGIN; PRAGMA defer_foreign_keys = ON; {}; PRAGMA defer_foreign_keys = OFF"
+    connection.executescript(script.format(sql))
+    with pytest.raises(IntegrityError):
+        connection.execute("COMMIT")
+    connection.executescript(f"ROLLBACK; {script.format(SAME_KEY)}")
+    assert connection.execute("PRAGMA defer_foreign_keys").fetchone() == (0,)
+
+
+TRIGGER = f"TRIGGER t AFTER INSERT ON cache BEGIN {SAME_KEY}; END"
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        [f"CREATE TEMP {TRIGGER}"],
+        [f"CREATE {TRIGGER}", "BEGIN", "DROP TRIGGER t", "DELETE FROM cache", "ROLLBACK"],
+    ],
+)
+@pytest.mark.usefixtures("unguarded")
+def test_without_the_guard_temporary_and_restored_triggers_count(connect, before):
+    connection = fill(connect(autocommit=True))
+    for sql in before:
+        connection.execute(sql)
+    with pytest.raises(NotSupportedError):
+        connection.execute("INSERT OR IGNORE INTO cache VALUES (1)")

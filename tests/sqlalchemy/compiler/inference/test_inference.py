@@ -52,3 +52,37 @@ def test_an_enum_of_a_later_part_keeps_its_order(sample):
     rows = sa.union_all(sa.select(sa.null().label("tier")), sa.select(c.tier)).subquery()
     query = sa.select(rows).where(rows.c.tier.is_not(None)).order_by(rows.c.tier)
     assert sample.scalars(query).all() == ["bronze", "silver", "gold"]
+
+
+@pytest.mark.parametrize("first", [sa.null(), c.day])
+def test_the_latest_time_of_a_union_is_a_time(sample, first):
+    latest = func.max(union(first, c.at).subquery().c.value)
+    assert sample.scalar(sa.select(latest)) == datetime(2021, 1, 3, 13)
+
+
+def test_a_row_of_totals_keeps_its_text(sample):
+    query = union(func.date(c.at), sa.literal("total"))
+    assert sample.scalars(query).all() == ["2021-01-03", "total"]
+
+
+def test_the_decorator_of_the_first_part_reads_all_parts(sample):
+    class Cents(sa.TypeDecorator):
+        impl, cache_ok = sa.Integer, True
+
+        def process_result_value(self, value, dialect):
+            return value / 100
+
+    query = union(sa.type_coerce(c.n, Cents), sa.literal(50.0), row=1)
+    assert sample.scalars(query).all() == [0.07, 0.5]
+
+
+def test_indexed_amounts_are_searched_for_those_of_a_subquery(connection, plan):
+    amounts = [sa.Column(name, sa.Numeric(10, 2), index=name == "due") for name in ("due", "paid")]
+    t = sa.Table("t", sa.MetaData(), *amounts)
+    sa.Index("open", t.c.paid, sqlite_where=t.c.due > 0)
+    t.create(connection)
+    connection.execute(sa.text("INSERT INTO t VALUES (0.1 + 0.2, 0.3), (1, 2)"))
+    query = sa.select(t.c.paid).where(t.c.due.in_(sa.select(t.alias().c.paid)))
+    assert connection.scalars(query).all() == [Decimal("0.30")]
+    assert "SEARCH t USING INDEX ix_t_due" in plan(query)
+    assert connection.scalars(sa.select(t.c.paid).where(t.c.due > Decimal(1) / 3 * 3)).all() == [2]
