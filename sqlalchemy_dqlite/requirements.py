@@ -69,7 +69,7 @@ class Requirements(_base_class()):  # type: ignore[misc]
         """Expressions in `get_indexes()`."""
         return exclusions.only_if(_translates_queries)  # type: ignore[no-untyped-call]
 
-    fetch_no_order_by = table_value_constructor = fetch_first
+    fetch_no_order_by = implicitly_named_constraints = table_value_constructor = fetch_first
     parens_in_union_contained_select_wo_limit_offset = (
         parens_in_union_contained_select_w_limit_offset
     )

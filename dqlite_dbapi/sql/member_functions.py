@@ -12,4 +12,4 @@ NUMERIC_FUNCTIONS = frozenset(
     }
 )  # fmt: skip
 #: All of them. A program's own function of such a name may give other results.
-ADDED_FUNCTIONS = NUMERIC_FUNCTIONS | {"regexp", "unicode_fold"}
+ADDED_FUNCTIONS = NUMERIC_FUNCTIONS | {"regexp", "unicode_fold", "zone_local", "zone_utc"}

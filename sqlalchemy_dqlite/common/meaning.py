@@ -18,6 +18,7 @@ class Meaning(NamedTuple):
     translates_ddl: bool  #: it gets PostgreSQL's keys and defaults; indexes are reflected whole
     refuses_unfit: bool  #: unfit values, and options that would have no effect, are errors
     protects_reads: bool  #: a SERIALIZABLE transaction includes its reads
+    has_lazy_savepoints: bool  #: one before the first write takes no snapshot
     enforces_keys: bool  #: foreign keys are on, unless the URL says otherwise
     has_atomic_revisions: bool  #: they do not count on the commits and losses of a file
 
@@ -28,6 +29,7 @@ SQLITE_FILE = Meaning(
     translates_ddl=False,
     refuses_unfit=False,
     protects_reads=False,
+    has_lazy_savepoints=False,
     enforces_keys=False,
     has_atomic_revisions=False,
 )
@@ -37,6 +39,7 @@ POSTGRESQL = Meaning(
     translates_ddl=True,
     refuses_unfit=True,
     protects_reads=True,
+    has_lazy_savepoints=True,
     enforces_keys=True,
     has_atomic_revisions=True,
 )

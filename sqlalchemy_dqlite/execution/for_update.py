@@ -73,7 +73,6 @@ def _lock(driver: Driver, context: Context, begin: str) -> None:
     """Take the write lock by the statement `begin`, whether a transaction is open or not."""
     transaction = driver.control.transaction
     state = state_of(driver.control)
-    state.locked_for_savepoint = None  # the lock now lasts until the commit
     # A write to a temporary table does not lock the database.
     if transaction.is_open and transaction.has_write_lock and not driver.control.has_temp_schema:
         return

@@ -17,7 +17,9 @@ from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.rounding import without_rounding
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
-from .indexes import IndexReflection
+from ..common.key_names import postgresql_names
+from ..common.meaning import meaning_of
+from .indexes import WHOLE_INDEXES, IndexReflection
 
 if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ReflectedColumn
@@ -61,7 +63,17 @@ class DqliteReflection(IndexReflection):
                     key.update(name=clause.name, options=_options(clause))
                     bare.remove(key)
                     break
-        return keys
+        return self._named(keys, "FOREIGN", connection, table_name, schema, kw)
+
+    @reflection.cache
+    def get_pk_constraint(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """Describe the primary key."""
+        key = dict(super().get_pk_constraint(connection, table_name, schema, **kw))  # type: ignore[no-untyped-call]
+        if key["constrained_columns"]:
+            self._named([key], "PRIMARY", connection, table_name, schema, kw)
+        return key
 
     @reflection.cache
     def get_unique_constraints(
@@ -78,6 +90,33 @@ class DqliteReflection(IndexReflection):
                 keys.append({"name": clause.name, "column_names": [column.name]})
             elif existing["name"] is None:
                 existing["name"] = clause.name
+        return self._named(keys, "UNIQUE", connection, table_name, schema, kw)
+
+    def _named(
+        self, keys: Any, kind: str, connection: Connection, table: str, schema: str | None, kw: Any
+    ) -> Any:
+        """Give the keys without a name those of PostgreSQL, by which a revision can drop them.
+
+        Autogenerate does not get these: its revisions also run on a SQLite file.
+        """
+        unnamed = [key for key in keys if key["name"] is None]
+        is_compared = WHOLE_INDEXES in (kw.get("info_cache") or ())
+        if not unnamed or is_compared or not meaning_of(self).translates_ddl:
+            return keys
+        sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
+        if not sql.startswith("CREATE TABLE"):
+            return keys
+        stored = Definition.parse(table, sql)
+        names = postgresql_names(stored)
+        for clause, column in stored.clauses(kind):
+            parent = clause.parent[0] if kind == "FOREIGN" else ""
+            wanted = [*map(fold, [*columns_of(clause, column), parent])]
+            for key in unnamed:
+                columns = key.get("constrained_columns") or key["column_names"]
+                if [*map(fold, [*columns, key.get("referred_table", "")])] == wanted:
+                    key["name"] = names.get(clause, clause.name)
+                    unnamed.remove(key)
+                    break
         return keys
 
     @reflection.cache

@@ -19,6 +19,7 @@ from ..common import internals
 from ..common.driver_calls import driver_connection, run_on
 from ..common.meaning import ConfiguredDialect
 from ..common.warn import warn_once
+from . import savepoints
 from .active_migrations import note_second_connection
 from .connection import Connection as DqliteConnection
 from .execution_options import options_of_statement, refuse_write
@@ -132,6 +133,7 @@ class Transactions(ConfiguredDialect):
         driver = driver_connection(dbapi_connection)
         state = state_of(driver.control)
         state.of_statement = None
+        driver.control.transaction.enclose(True)
         if state.is_default:
             return
 
@@ -201,26 +203,22 @@ class Transactions(ConfiguredDialect):
 
     def do_savepoint(self, connection: Connection, name: str) -> None:
         """Set a savepoint, and note if that begins the transaction on the server."""
+        if self.meaning.has_lazy_savepoints and savepoints.keep(connection, name):
+            return
         driver = driver_connection(connection.connection)
         if not driver.in_transaction:
-            control = driver.control
-            state_of(control).begun_by_savepoint = control.transaction.serial
-            # Its reads would keep one snapshot, on which a write fails after any other commit.
-            may_lock = control.policy.mode == "deferred" and not control.is_read_only
-            if may_lock and self.get_isolation_level(driver) == "READ COMMITTED":
-                connection.exec_driver_sql("BEGIN IMMEDIATE").close()
-                state_of(control).locked_for_savepoint = control.transaction.serial
+            state_of(driver.control).begun_by_savepoint = driver.control.transaction.serial
         super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
     def do_release_savepoint(self, connection: Connection, name: str) -> None:
-        """Release a savepoint, and the write lock that it has taken if it has only read."""
-        super().do_release_savepoint(connection, name)  # type: ignore[no-untyped-call]
-        control = driver_connection(connection.connection).control
-        transaction = control.transaction
-        is_needed = transaction.savepoints or transaction.has_work or control.defers_keys
-        is_ours = state_of(control).locked_for_savepoint == transaction.serial
-        if is_ours and not is_needed and control.supervisor is None:
-            connection.exec_driver_sql("COMMIT").close()
+        """Release a savepoint."""
+        if not savepoints.release(connection, name):
+            super().do_release_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+    def do_rollback_to_savepoint(self, connection: Connection, name: str) -> None:
+        """Go back to a savepoint."""
+        if not savepoints.roll_back_to(connection, name):
+            super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
     def do_commit(self, dbapi_connection: DriverArg) -> None:
         """Commit. If the answer is lost, find out what happened, by token or by receipt.
@@ -231,6 +229,7 @@ class Transactions(ConfiguredDialect):
         driver = driver_connection(dbapi_connection)
         state = state_of(driver.control)
         settings = state.of_statement or state.settings
+        driver.control.transaction.enclose(False)
         try:
             if not (settings.begin_mode or settings.settle_timeout):
                 driver.commit()
@@ -247,7 +246,9 @@ class Transactions(ConfiguredDialect):
     def do_rollback(self, dbapi_connection: DriverArg) -> None:
         """Roll back, with a warning if closing the connection loses DDL."""
         rollback = partial(super().do_rollback, dbapi_connection)
-        roll_back(driver_connection(dbapi_connection), rollback)
+        driver = driver_connection(dbapi_connection)
+        driver.control.transaction.enclose(False)
+        roll_back(driver, rollback)
 
     def _call_driver(self, function: str, driver: Driver, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""

@@ -114,8 +114,6 @@ class ConnectionState:
     has_set_query_only: bool = False
     #: The driver's number of the last transaction that a SAVEPOINT has begun.
     begun_by_savepoint: int | None = None
-    #: The same, if it has the write lock only because of that SAVEPOINT.
-    locked_for_savepoint: int | None = None
     #: The head of its last DDL, and the number of the transaction that has it.
     last_ddl: tuple[str, int] | None = None
 

@@ -88,6 +88,7 @@ def check_in(driver: Driver | None, entry: ConnectionPoolEntry) -> None:
     if driver is None:
         return
     control = driver.control
+    control.transaction.enclose(False)
     if control.transaction.needs_rollback:
         get_logger(_LOGGER).warning(
             "a connection was returned to the pool in a transaction, and is closed to roll that"

@@ -5,12 +5,11 @@ Of two times, only one is respelled: the *bound*. The other stays bare, so its i
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from enum import IntEnum, auto
 from typing import NamedTuple
 
-from sqlalchemy import BindParameter, Cast, Column, ScalarSelect, Tuple
+from sqlalchemy import BindParameter, Cast, ScalarSelect, Tuple
 from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import operators
 
@@ -19,8 +18,8 @@ from ..inference.elements import MIRRORED, Element, bare, call_of, origins_of
 from ..inference.kinds import DATE, DATETIME, ENUM, INTERVAL, NUMBERS, TIME, TIMES
 from ..inference.scope import Scope
 from ..numbers import decimal_comparisons
-from ..schema.indexes import condition_of
-from ..times import spellings
+from ..schema.indexes import is_in_condition
+from ..times import spellings, zones
 from ..times.arithmetic import NUMERIC_FUNCTIONS, keep_numbers, microseconds, result_kind
 from . import documents, enums, uuids
 
@@ -85,7 +84,7 @@ def _implied(scope: Scope, left: Element, sign: str, right: Element) -> _Compari
         _rank(scope, _without_cast(scope, each)) is _Rank.STORED for each in (left, right)
     ):
         return _plain(scope, left, sign, right)
-    if scope.is_in_schema or not _is_in_index(left, sign):
+    if scope.is_in_schema or not is_in_condition(left, sign):
         return None
     if kind in TIMES:
         return _plain(scope, left, sign, right) if isinstance(right, BindParameter) else None
@@ -248,7 +247,9 @@ def _rank(scope: Scope, time: Element) -> _Rank:
 
 def _is_computed(scope: Scope, time: Element) -> bool:
     is_cast = isinstance(time, Cast) and _converts(scope, time)
-    return bool(is_cast or result_kind(scope, time) or call_of(time)[0] == "date_trunc")
+    name, arguments = call_of(time)
+    is_converted = name == "timezone" and arguments and not zones.is_utc(scope, arguments[0])
+    return bool(is_cast or result_kind(scope, time) or name == "date_trunc" or is_converted)
 
 
 def _compare_rows(
@@ -303,14 +304,3 @@ def _field(scope: Scope, value: Element, sign: str, bound: Element) -> _Field | 
 def _plain_field(scope: Scope, value: Element, bound: Element) -> _Field:
     left, right = scope.operand(value), scope.operand(bound)
     return _Field(left, right, left, right)
-
-
-def _is_in_index(value: Element, sign: str) -> bool:
-    """Whether a partial index compares a column by this sign."""
-    return any(
-        re.search(rf'\b{re.escape(column.name)}[")\s]*{sign}(?!=)', str(condition), re.IGNORECASE)
-        for column in origins_of(value)
-        if isinstance(column, Column)
-        for index in getattr(column.table, "indexes", ())
-        if (condition := condition_of(index)) is not None
-    )

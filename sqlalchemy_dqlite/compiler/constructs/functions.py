@@ -12,12 +12,12 @@ from ..inference.elements import Element, alternatives_of, arguments_of, call_of
 from ..inference.kinds import BOOLEAN_AGGREGATES, UNTYPED, are_ordinary
 from ..inference.scope import Scope
 from ..numbers import decimals
-from ..times import time_fields
-from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers
+from ..times import formats, time_fields
+from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers, timezone
 from . import enums, unsupported
 
 #: The functions that SQLite lacks, and this module supplies.
-SUPPLIED = {"date_trunc", *EXTREMES, *BOOLEAN_AGGREGATES}
+SUPPLIED = {"date_trunc", "make_interval", "timezone", "to_char", *EXTREMES, *BOOLEAN_AGGREGATES}
 
 
 def may_change(function: Function[Any]) -> bool:
@@ -35,7 +35,7 @@ def call(scope: Scope, element: Element) -> str | None:
     if text := decimals.computation(scope, element):
         return text
     name, arguments = call_of(element)
-    if name in ("sum", "avg"):
+    if name in ("sum", "avg", "make_interval"):
         return computation(scope, element)
     if name in ("min", "max") and (found := enums.extreme(scope, element)):
         return found
@@ -48,6 +48,10 @@ def call(scope: Scope, element: Element) -> str | None:
         return None
     if name == "date_trunc":
         return time_fields.date_trunc(scope, arguments)
+    if name == "timezone":
+        return timezone(scope, element)
+    if name == "to_char":
+        return formats.to_char(scope, arguments)
     if name in BOOLEAN_AGGREGATES:
         return f"{BOOLEAN_AGGREGATES[name]}{scope.sql(element.clause_expr)}"
     if labels := enums.labels_of(scope, arguments):

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import BindParameter, ColumnClause, TableClause, Uuid
+from sqlalchemy import BindParameter, ColumnClause, String, TableClause, Uuid
 
 from dqlite_dbapi.sql.identifiers import fold
 
+from ...types.colspecs import BINARY, stored_type
+from ...types.value_rules import has_own
 from ..inference.elements import Element, bare
 from ..inference.scope import Scope
 from ..times import spellings
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
 #: The comment tells it from a collation that the user has chosen.
 COLLATION = "COLLATE /* UUID */ NOCASE"
 MARKED_IN = " IN /* UUID */ ("
+_DIGITS = 32
 _SPELLINGS = ("{}", "lower({})", "upper({})")
 
 
@@ -34,6 +37,31 @@ def has_collation(column: Column) -> bool:
 def is_text(type_: Any) -> bool:
     """Whether a type is that of a UUID which programs give as a text."""
     return isinstance(type_, Uuid) and not type_.as_uuid
+
+
+def problem_of_key(dialect: Any, child: Element, parent: Element) -> str | None:
+    """Return the problem and the remedy, if only one side of a foreign key stores 32 digits."""
+    for digits, other in (child, parent), (parent, child):
+        if _has_digits(dialect, digits.type) and _has_other_form(dialect, other.type):
+            return (
+                f"the foreign key from {child} to {parent} would match no row: {digits} stores a"
+                f" UUID as 32 digits, unlike {other}, which is {other.type!r}. Give both the same"
+                f" type, or leave out that of {child.name}, which then takes its parent's"
+            )
+    return None
+
+
+def _has_digits(dialect: Any, type_: Any) -> bool:
+    is_uuid = isinstance(stored_type(type_, dialect), Uuid)
+    return is_uuid and not has_own(type_, dialect, "bind_processor")
+
+
+def _has_other_form(dialect: Any, type_: Any) -> bool:
+    """Whether a type certainly stores a UUID otherwise. A reflected `Uuid` is a CHAR(32)."""
+    stored = stored_type(type_, dialect)
+    if isinstance(stored, String):
+        return stored.length != _DIGITS
+    return isinstance(stored, BINARY)
 
 
 def equality(scope: Scope, left: Element, sign: str, right: Element) -> str | None:

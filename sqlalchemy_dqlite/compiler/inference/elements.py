@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -40,6 +41,9 @@ MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _RETURN_ANY_ARGUMENT = {"coalesce", "ifnull", "greatest", "least", "max", "min"}
 _RETURN_FIRST_ARGUMENT = {"lag", "lead", "first_value", "last_value", "nth_value", "nullif"}
 _WRAPPERS = (Grouping, Label)
+_INTERVAL = re.compile(r"\s*interval\s*'((?:\s*[-+]?\d+ *[a-z]+)+)\s*'\s*", re.IGNORECASE)
+#: The arguments of `make_interval`.
+_UNITS = ("year", "month", "week", "day", "hour", "minute", "second")
 _DIRECTIONS = (
     operators.asc_op,
     operators.desc_op,
@@ -62,9 +66,25 @@ def is_distinct(element: Element) -> bool:
 
 def is_whole_number(element: Element) -> bool:
     """Whether an element is SQL such as `text("30")` or `literal_column("30")`."""
+    return typed_text(element).removeprefix("-").isdigit()
+
+
+def typed_text(element: Element) -> str:
+    """Return the SQL of `text()` or `literal_column()`; for other elements it is empty."""
     if isinstance(element, ColumnClause):
-        return element.is_literal and element.name.removeprefix("-").isdigit()
-    return isinstance(element, TextClause) and element.text.removeprefix("-").isdigit()
+        return element.name if element.is_literal else ""
+    return element.text if isinstance(element, TextClause) else ""
+
+
+def interval_parts(element: Element) -> list[tuple[Element, str]]:
+    """Return the numbers and units of `make_interval()`, or of `text("interval '1 month'")`."""
+    name, arguments = call_of(element)
+    if name == "make_interval":
+        return list(zip(arguments, _UNITS, strict=False))
+    found = _INTERVAL.fullmatch(typed_text(element))
+    pairs = re.findall(r"([-+]?\d+) *([a-z]+?)s?\b", found[1].lower()) if found else []
+    are_known = all(unit in _UNITS for _, unit in pairs)
+    return [(TextClause(number), unit) for number, unit in pairs if are_known]
 
 
 def origins_of(element: Element) -> list[Element]:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import BindParameter, Cast, ColumnClause, Extract, Null, types
 from sqlalchemy.dialects import sqlite
-from sqlalchemy.sql import operators
+from sqlalchemy.sql import functions, operators
 
 from ...common import internals
 from ...types.decimals import is_decimal_type, scale_of
@@ -25,6 +25,7 @@ from .elements import (
     alternatives_of,
     bare,
     call_of,
+    interval_parts,
     is_whole_number,
     operands_of,
     origins_of,
@@ -152,6 +153,19 @@ class Inference:
         """Whether a result of `infer` is a time with a zone, which also holds a naive one."""
         return inferred[0] is DATETIME and bool(self.plain_type(inferred[1]).timezone)
 
+    def is_instant(self, element: Element) -> bool:
+        """Whether PostgreSQL takes a value for a time with a zone. That includes `now()`."""
+        if self.is_aware(self.infer(element)) or self.kind(element) is DATE:
+            return True
+        return any(map(self._has_instant, origins_of(element)))
+
+    def _has_instant(self, source: Element) -> bool:
+        name, arguments = call_of(source)
+        parts = arguments[1:] if name == "date_trunc" else operands_of(source)
+        times = (x for x in (*parts, *alternatives_of(source)) if self.kind(x) is DATETIME)
+        is_clock = isinstance(source, functions.now | functions.current_timestamp)
+        return is_clock or any(map(self.is_instant, times))
+
     def kind_of_type(self, type_: Type) -> Kind:
         """Return the kind of a type's values."""
         plain = self.plain_type(type_)
@@ -181,12 +195,20 @@ class Inference:
         """Return the kind and type that follow from an expression's parts, if any do."""
         if declared is UNTYPED and is_whole_number(source):
             return INTEGER, types.Integer()
+        if interval_parts(source):
+            return INTERVAL, TIMES[INTERVAL]
         if isinstance(source, ColumnClause):
             return (self.kind_of_type(source.type), source.type) if declared is UNTYPED else None
         if kind := self.computed(source):
             return self._like(kind, operands_of(source))
+        return self._of_call(source, declared)
 
+    def _of_call(self, source: Element, declared: Kind) -> tuple[Kind, Type] | None:
         name, arguments = call_of(source)
+        if name == "timezone" and arguments[1:] and self.kind(arguments[1]) in (DATETIME, DATE):
+            return DATETIME, types.DateTime(not self.is_instant(arguments[1]))
+        if name == "date_trunc" and arguments[2:]:
+            return DATETIME, types.DateTime(True)
         if name == "date_trunc" and arguments:
             is_length = self.kind(arguments[-1]) is INTERVAL
             return self._like(INTERVAL if is_length else DATETIME, arguments)
@@ -219,6 +241,8 @@ class Inference:
         """Return the kind of the result if an operator or aggregate computes with times."""
         operands = operands_of(element)
         if not operands:
+            if interval_parts(element):
+                return INTERVAL
             name, arguments = call_of(element)
             operands = arguments if name in ("sum", "avg") and len(arguments) == 1 else ()
         kinds = [*map(self.kind, operands)]

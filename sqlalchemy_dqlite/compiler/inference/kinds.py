@@ -49,6 +49,7 @@ _ORDINARY_TYPES = {
     types.INTEGER, types.BIGINT, types.VARCHAR, types.TEXT,
 }  # fmt: skip
 _COMPUTING = {*ARITHMETIC, operators.floordiv, operators.mod}
+_NEVER_ORDINARY = {"date_trunc", "make_interval"}
 #: The signs of `astext`.
 AS_TEXT = ("->>", "#>>")
 BOOLEAN_AGGREGATES = {"bool_and": "min", "every": "min", "bool_or": "max"}
@@ -81,7 +82,9 @@ def is_ordinary(element: Element) -> bool:
         return are_ordinary(alternatives_of(element))
     if form == "function":
         name = element.name.lower()
-        return name == "count" or (name != "date_trunc" and are_ordinary(arguments_of(element)))
+        return name == "count" or (
+            name not in _NEVER_ORDINARY and are_ordinary(arguments_of(element))
+        )
     return form == "expression_clauselist" and are_ordinary(element.clauses)
 
 

@@ -30,6 +30,7 @@ from ...common.warn import warn_once
 from ...types.colspecs import name_on_postgresql
 from ...types.value_rules import rule_for
 from .defaults import problem_of_constant
+from .indexes import borrowed_condition, only_skips_nulls
 
 if TYPE_CHECKING:
     from sqlalchemy import UpdateBase
@@ -77,6 +78,9 @@ def check_options(dialect: Dialect, item: DialectKWArgs, *, in_revision: bool = 
         if prefix in _OWN or has_twin or not _is_set(value):
             continue
 
+        if key == "postgresql_where" and borrowed_condition(dialect, item) is not None:
+            continue
+
         subject = f"{key} of {_label(item)} has no effect"
         if option in _RULES and _changes_rules(dialect, item, option, value):
             refuse_or_warn(dialect, f"{subject}: {_RULES[option]}")
@@ -106,16 +110,6 @@ def _check_unique_documents(dialect: Dialect, key: Any) -> None:
             )
 
 
-def refused_condition(dialect: DialectArg, index: Index) -> Any:
-    """Return the `postgresql_where` for which `check_options` refuses an index, or None."""
-    options = dict(index.dialect_kwargs)
-    condition = options.get("postgresql_where")
-    has_twin = any(options.get(f"{own}_where") is not None for own in _OWN)
-    if has_twin or not _is_set(condition) or not _refuses(dialect):
-        return None
-    return condition if _changes_rules(dialect, index, "where", condition) else None
-
-
 def _check_parts(dialect: Dialect, table: Table) -> None:
     """Check a table's defaults, and its indexes already now.
 
@@ -131,7 +125,7 @@ def _check_parts(dialect: Dialect, table: Table) -> None:
 def _changes_rules(dialect: Dialect, item: Any, option: str, value: Any) -> bool:
     """Whether the table would accept, keep or number rows differently without an option."""
     if option == "where":
-        return bool(item.unique) and not _only_skips_nulls(dialect, item, value)
+        return bool(item.unique) and not only_skips_nulls(dialect, item, value)
     if option == "nulls_not_distinct":
         parts = getattr(item, "expressions", item.columns)
         has_nulls = any(getattr(part, "nullable", True) for part in parts)
@@ -141,16 +135,6 @@ def _changes_rules(dialect: Dialect, item: Any, option: str, value: Any) -> bool
     if option == "on_commit":
         return str(value).upper().replace("_", " ") != "PRESERVE ROWS"
     return option == "inherits" or str(value) != "1"
-
-
-def _only_skips_nulls(dialect: Dialect, index: Index, condition: Any) -> bool:
-    """Whether an index leaves out only rows with a NULL in it, which never conflict anyway."""
-    if not isinstance(condition, str):
-        compiler = dialect.statement_compiler(dialect, None)
-        condition = compiler.process(condition, include_table=False)
-    plain = [each.name.lower() for each in index.expressions if isinstance(each, Column)]
-    parts = " ".join(re.sub(r'[][()"]', " ", condition).lower().split()).split(" and ")
-    return {f"{name} is not null" for name in plain}.issuperset(parts)
 
 
 def check_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -10,6 +11,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
+from ...common.meaning import meaning_of
 from ..inference.elements import Element, origins_of
 
 if TYPE_CHECKING:
@@ -31,10 +33,46 @@ def sql_in_index(dialect: Dialect, element: Element, *, as_on_file: bool = False
     return str(compiler.process(element, include_table=False, literal_binds=True))
 
 
-def condition_of(index: Index) -> Element:
+def condition_of(dialect: Dialect, index: Index) -> Element:
     """Return the condition of a partial index, or None."""
     options = dict(index.dialect_kwargs)
-    return next((options[name] for name in CONDITIONS if name in options), None)
+    own = next((options[name] for name in CONDITIONS if name in options), None)
+    return borrowed_condition(dialect, index) if own is None else own
+
+
+def borrowed_condition(dialect: Dialect, index: Any) -> Element:
+    """Return the `postgresql_where` on which the rule of a unique index depends, or None."""
+    options = dict(index.dialect_kwargs)
+    condition = options.get("postgresql_where")
+    has_own = any(options.get(name) is not None for name in CONDITIONS)
+    if condition is None or has_own or not meaning_of(dialect).translates_ddl:
+        return None
+    is_needed = getattr(index, "unique", False) and not only_skips_nulls(dialect, index, condition)
+    return condition if is_needed else None
+
+
+def only_skips_nulls(dialect: Dialect, index: Index, condition: Element) -> bool:
+    """Whether an index leaves out only rows with a NULL in it, which never conflict anyway."""
+    plain = [each.name.lower() for each in index.expressions if isinstance(each, Column)]
+    words = re.sub(r'[][()"]', " ", sql_in_index(dialect, condition)).lower().split()
+    return {f"{name} is not null" for name in plain}.issuperset(" ".join(words).split(" and "))
+
+
+def is_in_condition(value: Element, sign: str) -> bool:
+    """Whether a partial index compares a column by this sign."""
+    return any(
+        re.search(rf'\b{re.escape(column.name)}[")\s]*{sign}(?!=)', str(condition), re.IGNORECASE)
+        for column in origins_of(value)
+        if isinstance(column, Column)
+        for index in getattr(column.table, "indexes", ())
+        if (condition := _declared_condition(index)) is not None
+    )
+
+
+def _declared_condition(index: Index) -> Element:
+    options = dict(index.dialect_kwargs)
+    names = (*CONDITIONS, "postgresql_where") if index.unique else CONDITIONS
+    return next((options[name] for name in names if options.get(name) is not None), None)
 
 
 def expressions_of(dialect: Dialect, table: object) -> list[str]:
@@ -44,8 +82,8 @@ def expressions_of(dialect: Dialect, table: object) -> list[str]:
         known = _known.setdefault(index, {})
         if type(dialect) not in known:
             keys = [each for each in index.expressions if not isinstance(each, Column)]
-            parts = [each for each in (*keys, condition_of(index)) if each is not None]
             try:
+                parts = [each for each in (*keys, condition_of(dialect, index)) if each is not None]
                 texts = [sql_in_index(dialect, each) for each in parts]
             except Exception:  # an index for another database must not fail a query
                 texts = []

@@ -12,12 +12,26 @@ from sqlalchemy.exc import CompileError
 
 from ...types.colspecs import stored_type
 from ..inference.aggregates import aggregate
-from ..inference.elements import ARITHMETIC, Element, bare, call_of, operands_of, origins_of
+from ..inference.elements import (
+    ARITHMETIC,
+    Element,
+    bare,
+    call_of,
+    interval_parts,
+    operands_of,
+    origins_of,
+)
 from ..inference.kinds import DATE, DATETIME, INTEGER, INTERVAL, NUMBERS, TIME, UNTYPED, Kind
 from ..inference.scope import Scope
+from . import zones
 from .microseconds import (
     DAY,
+    HOUR,
+    MINUTE,
+    MONTHS_WITHOUT_TIME,
     SECOND,
+    TIME_OUT_OF_RANGE,
+    checked,
     from_text,
     remainder,
     rounded,
@@ -28,6 +42,8 @@ from .microseconds import (
 
 #: PostgreSQL has these for numbers, and not for intervals.
 NUMERIC_FUNCTIONS = {"abs", "ceil", "ceiling", "floor", "round", "sign", "total", "trunc"}
+_MONTHS = {"year": 12, "month": 1}
+_LENGTHS = {"week": 7 * DAY, "day": DAY, "hour": HOUR, "minute": MINUTE, "second": SECOND}
 
 
 def result_kind(scope: Scope, element: Element) -> Kind | None:
@@ -85,6 +101,9 @@ def microseconds(scope: Scope, element: Element) -> str:
         return _compute(scope, element)
 
     name, arguments = call_of(element)
+    if name == "timezone" and arguments[1:]:
+        fraction = remainder(microseconds(scope, arguments[1]), SECOND)
+        return f"({epoch_seconds(scope, element)} * {SECOND} + {fraction})"
     if name == "coalesce":  # else each level of nesting would multiply the SQL
         return f"coalesce({', '.join(microseconds(scope, each) for each in arguments)})"
 
@@ -102,7 +121,31 @@ def whole_seconds(scope: Scope, time: Element) -> str:
     """Compile a time as the arguments of one of SQLite's date functions."""
     if scope.inference.computed(bare(time)):
         return seconds_of_number(microseconds(scope, time))
+    if call_of(bare(time))[0] == "timezone" and scope.kind(time) is DATETIME:
+        return f"{epoch_seconds(scope, time)}, 'unixepoch'"
     return seconds_of_text(scope.sql(time))
+
+
+def epoch_seconds(scope: Scope, time: Element) -> str:
+    """Compile a time as whole seconds since 1970. That of `timezone()` is the one of its clock."""
+    name, arguments = call_of(bare(time))
+    if name != "timezone" or not arguments[1:]:
+        return checked(f"unixepoch({whole_seconds(scope, time)})", witness(scope, time))
+    zone, value = arguments[:2]
+    zones.require_time(scope, "timezone", value)
+    to_local = scope.inference.is_instant(value)
+    return zones.shifted(scope, zone, epoch_seconds(scope, value), to_local=to_local)
+
+
+def timezone(scope: Scope, call: Element) -> str | None:
+    """Compile `timezone(zone, time)`."""
+    _, arguments = call_of(call)
+    if not arguments[1:]:
+        return None
+    if zones.is_utc(scope, arguments[0]) and scope.kind(arguments[1]) is not DATE:
+        return scope.operand(arguments[1])
+    fraction = remainder(microseconds(scope, arguments[1]), SECOND)
+    return f"(datetime({epoch_seconds(scope, call)}, 'unixepoch') || printf('.%06d', {fraction}))"
 
 
 def witness(scope: Scope, time: Element) -> str:
@@ -114,6 +157,13 @@ def witness(scope: Scope, time: Element) -> str:
 
 def _compute(scope: Scope, element: Element) -> str:
     operands = operands_of(element)
+    if interval_parts(element):
+        months, length = _months_and_length(scope, element)
+        if not months:
+            return length
+        return checked(
+            f"iif({months}, NULL, {length})", f"({months} + {length})", MONTHS_WITHOUT_TIME
+        )
     if not operands:
         total = aggregate(scope, element, lambda value: microseconds(scope, value))
         return total if call_of(element)[0] == "sum" else rounded(total)
@@ -129,8 +179,63 @@ def _compute(scope: Scope, element: Element) -> str:
             for each in operands
         )
         return rounded(f" {sign} ".join(factors))
-    total = f"({f' {sign} '.join(microseconds(scope, each) for each in operands)})"
-    return remainder(total, DAY) if scope.inference.computed(element) is TIME else total
+    kind = scope.inference.computed(element)
+    if kind is not INTERVAL and any(_is_in_units(scope, each) for each in operands):
+        total = _shifted(scope, sign, operands)
+    else:
+        total = f"({f' {sign} '.join(microseconds(scope, each) for each in operands)})"
+    return remainder(total, DAY) if kind is TIME else total
+
+
+def _is_in_units(scope: Scope, element: Element) -> bool:
+    """Whether an interval is made of `interval_parts`, and so may have months."""
+    element = bare(element)
+    is_sum = scope.inference.computed(element) is INTERVAL
+    return is_sum and bool(
+        interval_parts(element) or any(_is_in_units(scope, each) for each in operands_of(element))
+    )
+
+
+def _shifted(scope: Scope, sign: str, operands: Sequence[Element]) -> str:
+    """Add intervals to a time in turn. The months of each come first, and stop at a last day."""
+    first, *others = sorted(operands, key=lambda each: scope.kind(each) not in (DATETIME, DATE))
+    if _is_in_units(scope, first):  # before a time of day
+        first, others = others[0], [first, *others[1:]]
+    time = microseconds(scope, first)
+    for each in others:
+        months, length = _months_and_length(scope, bare(each))
+        if months:
+            moved = f"{seconds_of_number(time)}, ({sign}{months}) || ' months', 'floor'"
+            seconds = checked(f"unixepoch({moved})", f"({time} + {months})", TIME_OUT_OF_RANGE)
+            time = f"{seconds} * {SECOND} + {remainder(time, SECOND)}"
+        time = f"({time} {sign} {length})"
+    return time
+
+
+def _months_and_length(scope: Scope, interval: Element) -> tuple[str, str]:
+    """Compile the months of an interval, or nothing if it has none; and its other microseconds."""
+    if not _is_in_units(scope, interval):
+        return "", microseconds(scope, interval)
+    if parts := interval_parts(interval):
+        months, length = (
+            " + ".join(f"{scope.operand(n)} * {sizes[unit]}" for n, unit in parts if unit in sizes)
+            for sizes in (_MONTHS, _LENGTHS)
+        )
+        return months and f"({months})", rounded(f"({length})") if length else "0"
+
+    operands = [*map(bare, operands_of(interval))]
+    sign = ARITHMETIC.get(interval.operator, "-")
+    pairs = [
+        _months_and_length(scope, each)
+        if scope.kind(each) is INTERVAL
+        else (f"({scope.operand(each)} + 0.0)",) * 2
+        for each in operands
+    ]
+    pairs = pairs if pairs[1:] else [("", "0"), *pairs]
+    months, length = (
+        f"({f' {sign} '.join(x or '0' for x in each)})" for each in zip(*pairs, strict=True)
+    )
+    return months, rounded(length)
 
 
 def _refuse_misread(scope: Scope, element: Element) -> None:

@@ -15,6 +15,7 @@ MIDNIGHT = " 00:00:00.000000"
 #: The problems that `checked` reports.
 UNREADABLE_TIME = "unreadable time"
 TIME_OUT_OF_RANGE = "time out of range"
+MONTHS_WITHOUT_TIME = "months without a time"
 _NO_FRACTION = 1.5 * 2**52  # a float this large has no bits for a fraction
 _BEFORE_1970 = 62_135_596_800  # seconds since the year 1
 

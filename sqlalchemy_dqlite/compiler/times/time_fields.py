@@ -12,7 +12,8 @@ from sqlalchemy.exc import CompileError
 from ..inference.elements import Element, bare, origins_of
 from ..inference.kinds import INTERVAL, TIME
 from ..inference.scope import Scope
-from .arithmetic import microseconds, whole_seconds, witness
+from . import zones
+from .arithmetic import epoch_seconds, microseconds, whole_seconds, witness
 from .microseconds import DAY, HOUR, MIDNIGHT, MINUTE, SECOND, checked, remainder, to_text
 
 _LENGTHS = {
@@ -109,15 +110,14 @@ def extract(scope: Scope, element: Extract) -> str:
 
 
 def date_trunc(scope: Scope, arguments: Sequence[Element]) -> str:
-    """Compile `date_trunc(unit, value)`. Raises `CompileError` for other arguments."""
-    if len(arguments) != 2:  # noqa: PLR2004
-        raise CompileError(
-            "date_trunc() takes a unit and a time, but no time zone: add the zone's offset to the"
-            " time, as a timedelta"
-        )
-    unit, value = map(bare, arguments)
+    """Compile `date_trunc(unit, value)`, or with a zone. Raises `CompileError` otherwise."""
+    if not arguments[1:] or arguments[3:]:
+        raise CompileError("date_trunc() takes a unit, a time, and perhaps a time zone")
+    unit, value, *zone = map(bare, arguments)
     number = microseconds(scope, value)
-    if scope.kind(value) is INTERVAL:
+    if zone:
+        results = _truncations_in_zone(scope, value, zone[0])
+    elif scope.kind(value) is INTERVAL:
         results = {
             name: to_text(f"({number} / {length} * {length})", INTERVAL)
             for name, length in _LENGTHS.items()
@@ -126,17 +126,36 @@ def date_trunc(scope: Scope, arguments: Sequence[Element]) -> str:
         parts = whole_seconds(scope, value), remainder(number, SECOND)
         results = {name: pattern.format(*parts) for name, pattern in _TRUNCATIONS.items()}
 
+    found = witness(scope, value)
+    found = f"({found} || {scope.operand(zone[0])})" if zone else found  # which may be NULL too
     if isinstance(unit, BindParameter) and not scope.options.get("literal_binds"):
         chosen = scope.sql(type_coerce(unit, _Unit(tuple(results))))
         branches = " ".join(f"WHEN '{name}' THEN {sql}" for name, sql in results.items())
-        return checked(f"CASE {chosen} {branches} END", witness(scope, value))
+        return checked(f"CASE {chosen} {branches} END", found)
 
     text = scope.sql(unit) if isinstance(unit, BindParameter | ColumnClause | TextClause) else ""
     if not text.startswith("'"):
         raise CompileError(f'the unit of date_trunc() must be a text such as "day", not {unit}')
-    return checked(
-        results[_choose("date_trunc()", text.strip("'"), results)], witness(scope, value)
-    )
+    return checked(results[_choose("date_trunc()", text.strip("'"), results)], found)
+
+
+def _truncations_in_zone(scope: Scope, time: Element, zone: Element) -> dict[str, str]:
+    """As on PostgreSQL, a day gets the offset of its midnight, and an hour keeps the time's."""
+    zones.require_time(scope, "date_trunc", time)
+    seconds, fraction = epoch_seconds(scope, time), remainder(microseconds(scope, time), SECOND)
+    local = zones.shifted(scope, zone, seconds, to_local=True)
+    results = {}
+    for name, pattern in _TRUNCATIONS.items():
+        if name.endswith("second"):
+            results[name] = pattern.format(f"{seconds}, 'unixepoch'", fraction)
+            continue
+        start = f"unixepoch({pattern.format(f"{local}, 'unixepoch'")})"
+        if name in ("hour", "minute"):
+            start = f"{start} - {local} + {seconds}"
+        else:
+            start = zones.shifted(scope, zone, start, to_local=False)
+        results[name] = f"(datetime({start}, 'unixepoch') || '.000000')"
+    return results
 
 
 def _choose(function: str, given: Any, known: Collection[str]) -> str:

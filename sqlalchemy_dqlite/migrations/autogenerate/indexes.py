@@ -25,8 +25,13 @@ from dqlite_dbapi.sql.index_parts import IndexParts, meaning
 from dqlite_dbapi.util.escaping import get_logger
 
 from ...common import internals
-from ...compiler.schema.ignored_options import refused_condition
-from ...compiler.schema.indexes import CONDITIONS, condition_of, parts_of, sql_in_index
+from ...compiler.schema.indexes import (
+    CONDITIONS,
+    borrowed_condition,
+    condition_of,
+    parts_of,
+    sql_in_index,
+)
 from ...reflection.indexes import WHOLE_INDEXES, for_text
 from ..common.strict_mode import follows_sqlite
 
@@ -141,11 +146,8 @@ class IndexImpl(SQLiteImpl):
 
     def parts(self, index: Index) -> IndexParts:
         """Compile an index. Raises `CompileError` if its SQL is for another database."""
-        condition = condition_of(index)
-        if condition is None:
-            condition = refused_condition(self.dialect, index)
         try:
-            return parts_of(self.dialect, index, condition)
+            return parts_of(self.dialect, index, condition_of(self.dialect, index))
         except CompileError as error:
             raise CompileError(
                 f"cannot compile the index {index.name!r}: {error}; if it is for another database,"
@@ -155,14 +157,14 @@ class IndexImpl(SQLiteImpl):
     def spell_conditions(self, operations: Iterable[MigrateOperation]) -> None:
         """Give each partial index of a new revision its condition in the words of CREATE INDEX.
 
-        An index that has one only for PostgreSQL, and would be refused, gets that as its own.
+        A unique index that has one only for PostgreSQL gets that as its own, for a SQLite file.
         """
         for operation in operations:
             if isinstance(operation, OpContainer):
                 self.spell_conditions(operation.ops)
             elif isinstance(operation, CreateIndexOp | DropIndexOp):
                 options = operation.kw
-                if (borrowed := refused_condition(self.dialect, operation.to_index())) is not None:
+                if (borrowed := borrowed_condition(self.dialect, operation.to_index())) is not None:
                     options["sqlite_where"] = borrowed
                 for name in CONDITIONS:
                     if options.get(name) is not None:

@@ -30,9 +30,12 @@ class OrphanCheck:
         self._tables: set[str] = set()
         self._old_orphans: Orphans = Counter()  # of `_tables`, before they were changed
         self._uncheckable: set[str] = set()  # those of them whose keys were not valid then
+        self._parents: set[str] = set()  # tables that keys referred to, and that may be dropped
 
     def before(self, schema: Schema, effects: Effects, *, is_strict: bool) -> Steps[None]:
         """Note what a statement will affect. `is_strict`: new orphans will be an error."""
+        if is_strict and "DROP" in effects.words:
+            self._parents |= effects.tables & schema.names.keys()
         for table in sorted(schema.orphaned_by(effects) - self._tables):
             if is_strict:
                 try:
@@ -41,6 +44,15 @@ class OrphanCheck:
                     _require_mismatch(error)
                     self._uncheckable.add(table)
             self._tables.add(table)
+
+    def keys_to_dropped_tables(self, schema: Schema) -> str:
+        """Describe the keys whose parent the migration has dropped; each INSERT would fail."""
+        keys = schema.keys_to(self._parents - schema.names.keys())
+        return ", ".join(
+            f"{schema.names[key.child]} ({', '.join(key.columns)}) refers to the dropped table"
+            f" {key.parent}"
+            for key in keys
+        )
 
     @property
     def is_due(self) -> bool:
@@ -63,6 +75,7 @@ class OrphanCheck:
         self._tables = set()
         self._old_orphans = Counter()
         self._uncheckable = set()
+        self._parents = set()
 
         if new:
             what = "row breaks a foreign key" if new.total() == 1 else "rows break foreign keys"

@@ -145,12 +145,15 @@ class ForeignKeyGuard:
 
         if checks_orphans and self.orphans.is_due:
             schema = yield from self.read_schema()
+            dangling = self.orphans.keys_to_dropped_tables(schema)
             if broken := (yield from self.orphans.run(schema, is_strict=bool(self.are_enforced))):
                 self._refuse(
                     broken,
                     "have the revision repair or delete these rows (ON DELETE CASCADE does not run"
                     " in it), or connect with foreign keys off",
                 )
+            elif dangling:
+                self._refuse(dangling, "drop that key or its table too, in the same revision")
 
     def after_transaction(self) -> None:
         """Discard what holds for one transaction only."""

@@ -16,6 +16,7 @@ from dqlite_dbapi.errors import Error
 from ...common import internals
 from ...common.driver_calls import run_on
 from ...transactions.connection import Transaction, is_closing
+from ...transactions.savepoints import show_to_migration
 from ..common.strict_mode import follows_sqlite
 from ..dependents.broken_dependents import Dependents
 from ..dependents.preserved_trigger_guard import BatchTracker
@@ -57,6 +58,7 @@ class DriverConnection:
         """Return the connection's supervisor. It stays until SQLAlchemy's transaction ends."""
         connection = self._connection
         raw = self.raw
+        show_to_migration(connection)
         supervisor = raw.control.supervisor
         if not isinstance(supervisor, MigrationSupervisor):  # that of a raw connection gives way
             tracker = BatchTracker(self.run, self.run_steps, connection.dialect)

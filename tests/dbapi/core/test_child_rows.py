@@ -272,10 +272,12 @@ def test_without_the_guard_a_key_that_is_committed_during_the_wait_counts(
 def test_the_end_of_deferring_forgets_no_orphans(connect, sql):
     connection = fill(connect(autocommit=True))
     script = "BEGIN; PRAGMA defer_foreign_keys = ON; {}; PRAGMA defer_foreign_keys = OFF"
-    connection.executescript(script.format(sql))
+    for each in script.format(sql).split(";"):
+        connection.execute(each)
     with pytest.raises(IntegrityError):
         connection.execute("COMMIT")
-    connection.executescript(f"ROLLBACK; {script.format(SAME_KEY)}")
+    for each in f"ROLLBACK; {script.format(SAME_KEY)}".split(";"):
+        connection.execute(each)
     assert connection.execute("PRAGMA defer_foreign_keys").fetchone() == (0,)
 
 

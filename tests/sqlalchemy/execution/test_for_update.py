@@ -91,15 +91,10 @@ def runs(other):
     return [count for (count,) in other.execute("SELECT runs FROM jobs ORDER BY id")]
 
 
-def unlocked_savepoints(engine):
-    """At the default level, a first savepoint would take the write lock before FOR UPDATE does."""
-    return engine.execution_options(isolation_level="READ UNCOMMITTED")
-
-
 @pytest.mark.parametrize("how", [True, {"nowait": True}, {"skip_locked": True}, {"read": True}])
 @pytest.mark.parametrize("savepoints", [0, 1, 2])
 def test_the_lock_lasts_until_the_commit(db, other, how, savepoints):
-    with Session(unlocked_savepoints(db)) as session:
+    with Session(db) as session:
         nested = [session.begin_nested() for _ in range(savepoints)]
         session.connection()
         assert not is_locked(other)
@@ -114,7 +109,7 @@ def test_the_lock_lasts_until_the_commit(db, other, how, savepoints):
 
 
 def test_for_update_sees_current_rows_after_an_earlier_read_in_a_savepoint(db, other):
-    with Session(unlocked_savepoints(db)) as session, session.begin(), session.begin_nested():
+    with Session(db) as session, session.begin(), session.begin_nested():
         with session.begin_nested() as inner:
             session.get(Job, 2)
             other.execute("UPDATE jobs SET runs = 5")
@@ -167,8 +162,6 @@ def session(request, db, make_engine):
     """A session, in each state in which its transaction has no lock yet."""
     queries = {"autocommit": "&autocommit=true", "immediate": "&begin=immediate"}
     engine = make_engine(PATIENT + queries.get(request.param, ""))
-    if request.param == "savepoint":
-        engine = unlocked_savepoints(engine)
     with Session(engine) as session:
         if request.param == "savepoint":
             session.begin_nested()

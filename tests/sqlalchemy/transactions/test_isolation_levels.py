@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 import sqlalchemy as sa
 
-from dqlite_dbapi import Busy, BusySnapshot
+from dqlite_dbapi import BusySnapshot
 from sqlalchemy_dqlite import run_transaction
 
 LEVEL = "READ COMMITTED"
@@ -37,26 +37,16 @@ def test_each_read_sees_the_latest_commit_and_takes_no_lock(make_engine, other, 
         assert connection.scalar(COUNT) == 1
 
 
-@pytest.mark.parametrize("level", [LEVEL, None])
-def test_first_savepoint_takes_the_write_lock(make_engine, other, level):
-    with make_engine(isolation_level=level).begin() as connection, connection.begin_nested():
-        assert connection.scalar(COUNT) == 0
-        with pytest.raises(sa.exc.OperationalError) as caught:
-            other.execute(INSERT)
-        assert isinstance(caught.value.orig, Busy)
-        connection.execute(INSERT)
-    assert other.scalar(COUNT) == 1
-
-
 @pytest.mark.parametrize(
     ("suffix", "options"),
     [
+        ("", {}),
         ("&begin=concurrent", {}),
         ("", {"dqlite_read_only": True}),
         ("", {"isolation_level": "READ UNCOMMITTED"}),
     ],
 )
-def test_savepoint_takes_no_lock_with_other_options(make_engine, other, suffix, options):
+def test_savepoint_takes_no_lock(make_engine, other, suffix, options):
     engine = make_engine(suffix, isolation_level=LEVEL).execution_options(**options)
     with engine.begin() as connection, connection.begin_nested():
         assert connection.scalar(COUNT) == 0
