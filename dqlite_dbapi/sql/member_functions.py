@@ -11,5 +11,11 @@ NUMERIC_FUNCTIONS = frozenset(
         "numeric_avg", "numeric_carry",
     }
 )  # fmt: skip
+#: They change the case of all alphabets, or bound the result: unicode_fold.c in the same folder.
+LETTER_FUNCTIONS = frozenset({"unicode_lower", "unicode_upper", "ascii_from", "ascii_to"})
+#: In a view, all of those and `unicode_fold` have this before their names.
+IN_VIEW = "dqlite_view_"
 #: All of them. A program's own function of such a name may give other results.
-ADDED_FUNCTIONS = NUMERIC_FUNCTIONS | {"regexp", "unicode_fold", "zone_local", "zone_utc"}
+ADDED_FUNCTIONS = (
+    NUMERIC_FUNCTIONS | LETTER_FUNCTIONS | {"regexp", "unicode_fold", "zone_local", "zone_utc"}
+)

@@ -19,6 +19,7 @@ from ..compiler.constructs.typed_sql import sum_refusal
 from ..compiler.statement import DqliteCompiler
 from ..types.times import UNKNOWN_ZONE
 from .steps.index_constants import IndexConstants
+from .steps.rounded_results import RoundedResults, with_places
 from .steps.stored_targets import write_targets
 from .steps.times import IN_PLAIN_SQL, Times, times_of
 from .steps.uuid_search import Search
@@ -46,6 +47,7 @@ def _fitting(compiled: DqliteCompiler) -> tuple[list[Step], Times | None]:
     steps: list[Step | None] = [
         value_checks(compiled),
         _refuse_added_times if compiled.added_parameters else None,
+        rounded.apply if (rounded := RoundedResults.of(compiled)) else None,
         _one_by_one if _depends_on_order(compiled) else None,
         times.apply if times else None,
         Search(compiled.uuid_places).apply if compiled.uuid_places else None,
@@ -109,7 +111,7 @@ class ExecutionContext(SQLiteExecutionContext):
         """Return what converts a column of the result. Times of an unknown zone stay naive."""
         if self._times and self._times.is_naive(colname):
             coltype = UNKNOWN_ZONE
-        return super().get_result_processor(type_, colname, coltype)
+        return super().get_result_processor(with_places(self, type_), colname, coltype)
 
     def handle_dbapi_exception(self, e: BaseException) -> None:
         """Forget that a table, column or index is missing, since another program may create it."""

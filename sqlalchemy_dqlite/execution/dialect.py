@@ -20,7 +20,7 @@ from ..transactions.pool_return import note_ddl
 from .for_update import execute_locked
 from .keys_and_defaults import check_defaults, check_foreign_keys
 from .missing_schema import raise_if_schema_is_missing
-from .plain_members import PlainMembers, for_schema
+from .plain_members import PlainMembers
 from .steps.schema_cache import CachingDialect
 from .unreadable_times import raise_if_time_is_refused
 
@@ -54,9 +54,10 @@ class Statements(Transactions, CachingDialect):
         if context is not None and not OPTIONS.isdisjoint(context.execution_options):
             self._apply_statement_options(context, statement)
         connection: Driver = self.get_driver_connection(cursor.connection)  # type: ignore[arg-type]
+        session = connection.control.session
         if is_ddl := _CREATE_OR_ALTER.match(statement):
-            statement = for_schema(statement)
-        if (session := connection.control.session).description not in self._plain_members.complete:
+            statement = self._plain_members.for_schema(session, statement)
+        if session.description not in self._plain_members.complete:
             statement = self._plain_members.fitted(session, statement, [parameters])
 
         try:

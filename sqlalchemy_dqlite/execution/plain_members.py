@@ -1,6 +1,6 @@
 """Keeps our SQL functions out of schemas, and away from members that lack them.
 
-Plain libdqlite has neither `unicode_fold()` nor `numeric_*()`, and an application can replace the
+Plain libdqlite has neither `unicode_*()` nor `numeric_*()`, and an application can replace the
 latter. The leader's description tells which it has, so no request is needed to find out. Only after
 a change of the leader may one statement be refused, and is then sent again.
 """
@@ -18,16 +18,20 @@ from typing import TYPE_CHECKING, Any
 from dqlite_dbapi import NotSupportedError
 from dqlite_dbapi.protocol.session import SessionState
 from dqlite_dbapi.sql import single_tokens
-from dqlite_dbapi.sql.member_functions import NUMERIC_FUNCTIONS
+from dqlite_dbapi.sql.member_functions import IN_VIEW, LETTER_FUNCTIONS, NUMERIC_FUNCTIONS
 
 from ..common.warn import warn_once
 from ..compiler.numbers.plain_sql import (
+    CASE,
     FOLD,
+    OTHER_LETTERS,
     Key,
+    for_view,
     lower_can_fold,
     pattern_keys,
     with_floats,
     with_lower,
+    with_own_case,
 )
 
 if TYPE_CHECKING:
@@ -40,6 +44,11 @@ _NUMERIC = "numeric_"
 _LONG_NUMBER = re.compile(r"-?[\d.]{16,}(E[-+]\d+)?")
 _pattern_keys = lru_cache(maxsize=500)(pattern_keys)
 _with_lower = lru_cache(maxsize=500)(with_lower)
+_with_own_case = lru_cache(maxsize=500)(with_own_case)
+_FOR_ASCII = (
+    "run members of dqlite-python 0.9 or later, or add ilike=ascii to the URL to change the case of"
+    " only A to Z"
+)
 
 
 class _Change(Enum):
@@ -47,10 +56,11 @@ class _Change(Enum):
 
     FLOATS = auto()
     LOWER_FOR_ASCII = auto()
+    CASE_FOR_ASCII = auto()
     LOWER = auto()  #: the application has given the members a `lower()` of its own
 
 
-_PLAIN = {_Change.FLOATS, _Change.LOWER_FOR_ASCII}
+_PLAIN = {_Change.FLOATS, _Change.LOWER_FOR_ASCII, _Change.CASE_FOR_ASCII}
 
 
 class PlainMembers:
@@ -77,20 +87,41 @@ class PlainMembers:
         Raises `NotSupportedError` for a search that `lower()` could get wrong.
         """
         missing = error.message.removeprefix("no such function: ")
-        if missing != "unicode_fold" and missing not in NUMERIC_FUNCTIONS:
-            return None
-        plain = self._changed(_PLAIN if missing == "unicode_fold" else {_Change.FLOATS}, sql, rows)
-        if plain != sql:
-            return plain
-        if FOLD in sql:
-            raise NotSupportedError(
-                "ilike() takes only patterns that are values with ASCII letters, since the leader"
-                " is plain libdqlite, which has no unicode_fold()",
-                address=error.address,
-                hint="run members of dqlite-python, or add ilike=ascii to the URL to ignore the"
-                " case of only A to Z",
-            ) from error
+        if missing == "unicode_fold" or missing in NUMERIC_FUNCTIONS | LETTER_FUNCTIONS:
+            change = _Change.FLOATS if missing in NUMERIC_FUNCTIONS else _Change.CASE_FOR_ASCII
+            plain = self._changed(_PLAIN if missing == "unicode_fold" else {change}, sql, rows)
+            if plain != sql:
+                return plain
+            if FOLD in sql or CASE in sql:
+                raise _refusal_of_letters(sql, error.address) from error
+        elif f"'{OTHER_LETTERS} " in missing:
+            raise _refusal_of_letters(CASE, error.address) from error
         return None
+
+    def for_schema(self, session: Session, sql: str) -> str:
+        """Return a CREATE or ALTER whose stored SQL has our functions only if it is a view.
+
+        A program may have compiled a query to text, and made a view or a trigger of it. Raises
+        `NotSupportedError` for a view that the leader would get wrong.
+        """
+        if "unicode_" not in sql and _NUMERIC not in sql:
+            return sql
+        words = [token.upper for token in single_tokens(sql) if token.depth == 0]
+        if words[0] == "CREATE" and "TABLE" in words[1:3] and "AS" in words:
+            return sql  # it stores only the rows
+        if words[0] != "CREATE" or "VIEW" not in words[1:3]:
+            return with_floats(with_lower(with_own_case(sql, is_checked=False)))
+
+        changes = _changes(session.description, self._dialect.ilike)
+        sql = sql.replace(IN_VIEW, "")
+        has_functions = _Change.CASE_FOR_ASCII not in changes
+        letters = {*changes, *(() if has_functions else _PLAIN)} - {_Change.FLOATS}
+        sql = self._changed(letters, sql, ())
+        if not has_functions and (FOLD in sql or CASE in sql):
+            raise _refusal_of_letters(sql, session.address)
+        return for_view(
+            sql if has_functions and _Change.FLOATS not in changes else with_floats(sql)
+        )
 
     def _changed(self, changes: Collection[_Change], sql: str, rows: Sequence[Any]) -> str:
         if FOLD in sql and (
@@ -98,6 +129,8 @@ class PlainMembers:
             or (_Change.LOWER_FOR_ASCII in changes and _lower_is_enough(sql, rows))
         ):
             sql = _with_lower(sql)
+        if CASE in sql and (_Change.LOWER in changes or _Change.CASE_FOR_ASCII in changes):
+            sql = _with_own_case(sql, is_checked=_Change.LOWER not in changes)
         if _NUMERIC not in sql or _Change.FLOATS not in changes:
             return sql
         plain = _with_floats(sql, frozenset(_places(rows).items()))
@@ -111,17 +144,14 @@ class PlainMembers:
         return plain
 
 
-def for_schema(sql: str) -> str:
-    """Return a CREATE or ALTER without our functions, if the schema is going to store its SQL.
-
-    A program may have compiled a query to text, and made a view or a trigger of it.
-    """
-    if FOLD not in sql and _NUMERIC not in sql:
-        return sql
-    words = [token.upper for token in single_tokens(sql) if token.depth == 0]
-    is_copy = "TABLE" in words[1:3] and words[0] == "CREATE" and "AS" in words
-    is_stored = words[:1] in (["CREATE"], ["ALTER"]) and not is_copy
-    return with_floats(with_lower(sql)) if is_stored else sql
+def _refusal_of_letters(sql: str, address: str | None) -> NotSupportedError:
+    if FOLD in sql:
+        problem = "ilike() takes only patterns that are values with ASCII letters, since the leader"
+        return NotSupportedError(
+            f"{problem} cannot use unicode_fold()", address=address, hint=_FOR_ASCII
+        )
+    problem = "the leader's lower() and upper() know only A to Z, and may meet other letters here"
+    return NotSupportedError(problem, address=address, hint=_FOR_ASCII)
 
 
 @lru_cache(maxsize=64)
@@ -130,6 +160,7 @@ def _changes(description: str, ilike: str | None) -> Collection[_Change]:
         return _PLAIN
     member = json.loads(description)
     changes = set() if member.get("numeric") else {_Change.FLOATS}
+    changes |= set() if member.get("letters") else {_Change.CASE_FOR_ASCII}
     has_own_lower = ilike is None and "lower" in member.get("functions", ())
     return changes | {_Change.LOWER} if has_own_lower else changes
 

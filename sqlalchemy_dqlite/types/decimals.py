@@ -6,7 +6,7 @@ The members' functions `numeric_*()` have the same rules, for values that SQL co
 from __future__ import annotations
 
 from collections.abc import Callable
-from decimal import MAX_PREC, ROUND_HALF_UP, Context, Decimal
+from decimal import MAX_PREC, ROUND_HALF_UP, Context, Decimal, DefaultContext
 from functools import cache
 from math import isnan
 from typing import Any
@@ -48,6 +48,9 @@ class ExactNumeric(types.Numeric[Any]):
 
 class ComputedNumeric(ExactNumeric):
     """The result of a computation, which keeps all its places; `scale` is the least."""
+
+    #: The keys of the parameters that give further places, as that of `round()` does.
+    places_from: tuple[str, ...] = ()
 
     def result_processor(self, dialect: object, coltype: object) -> Processor:
         """Return the function that converts a number, or the text of a long one."""
@@ -100,6 +103,8 @@ def has_scale(number: float, scale: int) -> bool:
 def for_column(column: str, type_: Any, given: Any) -> object:
     """Round a parameter to its column's scale. Raises `DataError` if the column cannot keep it."""
     number, scale = _converted(given), scale_of(type_)
+    if scale is None and isinstance(number, _Nearest) and _is_endless(number):
+        return float(number)
     is_exact = not isinstance(number, float) or isinstance(number, _Nearest)
     if number is None or (not is_exact and (scale is None or isnan(number))):
         return number  # a float has no digits to lose, and its NaN stands for NULL
@@ -124,6 +129,11 @@ def for_column(column: str, type_: Any, given: Any) -> object:
             hint="round it, or declare a precision and a scale that leave at most 15 digits",
         )
     return stored
+
+
+def _is_endless(number: _Nearest) -> bool:
+    """Whether a decimal is a quotient or a float, which has no last digit that could be kept."""
+    return len(number.exact.as_tuple().digits) >= DefaultContext.prec and abs(number) < _LARGE
 
 
 def _rounded_to_fit(value: Decimal, column: str, precision: int, scale: int) -> Decimal:

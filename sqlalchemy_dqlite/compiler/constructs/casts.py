@@ -13,6 +13,7 @@ from ..inference.elements import Element
 from ..inference.kinds import (
     DATE,
     DATETIME,
+    INTEGER,
     INTERVAL,
     NUMBERS,
     TIME,
@@ -21,10 +22,12 @@ from ..inference.kinds import (
     is_ordinary,
 )
 from ..inference.scope import Scope
+from ..numbers.decimal_assignments import can_round, to_integer
 from ..schema.default_constants import TRUE_WORDS
 from ..times.arithmetic import microseconds, whole_seconds, witness
 from ..times.microseconds import DAY, checked, from_text, remainder, to_text
 from .time_texts import TextOrTime
+from .uuids import has_digits
 
 Conversion = Callable[[Scope, Element], str]
 _DOCUMENTS = (types.JSON, types.ARRAY)
@@ -33,6 +36,8 @@ _DOCUMENTS = (types.JSON, types.ARRAY)
 def is_plain(cast: Cast[Any]) -> bool:
     """Whether a cast is certainly among numbers and texts, for which SQLite's own is right."""
     is_known = not isinstance(cast.type, types.Boolean | types.Uuid)
+    if isinstance(cast.type, types.Integer) or isinstance(cast.clause.type, types.Uuid):
+        is_known = isinstance(cast.clause.type, types.String | types.Boolean)
     return is_known and is_ordinary(cast) and is_ordinary(cast.clause)
 
 
@@ -46,7 +51,12 @@ def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
         return None if is_kept else partial(_to_time, kind=kind)
     if scope.is_like_file:
         return None
+    if kind is INTEGER and can_round(scope, cast.clause):
+        return lambda scope, value: f"CAST({to_integer(scope, value)} AS INTEGER)"
+    return _between_encodings(scope, cast)
 
+
+def _between_encodings(scope: Scope, cast: Cast[Any]) -> Conversion | None:
     target = scope.inference.plain_type(cast.type)
     source = scope.inference.plain_type(scope.inference.infer(cast.clause)[1])
     if isinstance(target, types.Boolean) and isinstance(source, types.String | types.JSON):
@@ -55,11 +65,13 @@ def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
         return lambda scope, value: f"({scope.operand(value)} != 0)"
     if isinstance(target, types.Uuid) and isinstance(source, types.String):
         return lambda scope, value: f"lower(replace({scope.sql(value)}, '-', ''))"
+    if isinstance(target, types.String) and has_digits(scope.compiler.dialect, cast.clause.type):
+        return _with_hyphens
     if isinstance(target, _DOCUMENTS) and isinstance(source, _DOCUMENTS):
         return _unchanged
     if isinstance(target, types.ARRAY):
         raise CompileError(f"cannot cast {cast.clause.type!r} to an ARRAY: pass a list")
-    if isinstance(target, types.JSON) and source_kind not in NUMBERS:
+    if isinstance(target, types.JSON) and scope.kind(cast.clause) not in NUMBERS:
         return lambda scope, value: f"json({scope.sql(value)})"
     return None
 
@@ -67,6 +79,12 @@ def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
 def to_boolean(text: str) -> str:
     """Return SQL that reads PostgreSQL's words for a Boolean, and numbers as SQLite does."""
     return f"(lower(trim({text})) IN {TRUE_WORDS} OR CAST({text} AS NUMERIC))"
+
+
+def _with_hyphens(scope: Scope, uuid: Element) -> str:
+    text = f"replace({scope.sql(uuid)}, '-', '')"  # which another writer may have stored
+    groups = (f"substr({text}, {at})" for at in ("1, 8", "9, 4", "13, 4", "17, 4", "21"))
+    return f"CAST(lower({" || '-' || ".join(groups)}) AS TEXT)"
 
 
 def _unchanged(scope: Scope, value: Element) -> str:

@@ -14,16 +14,18 @@ from ..inference.scope import Scope
 from ..numbers import decimals
 from ..times import formats, time_fields
 from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers, timezone
-from . import enums, unsupported
+from . import enums, letters, unsupported
 
 #: The functions that SQLite lacks, and this module supplies.
 SUPPLIED = {"date_trunc", "make_interval", "timezone", "to_char", *EXTREMES, *BOOLEAN_AGGREGATES}
+#: From 0 to below 1. SQLite's own is any integer of 64 bits.
+_RANDOM = f"((random() & {2**53 - 1}) / {2**53}.0)"
 
 
 def may_change(function: Function[Any]) -> bool:
     """Whether `call` has to see a function. Most are SQLite's own, with ordinary arguments."""
     name = function.name.lower()
-    if name in SUPPLIED or unsupported.construct_of(function):
+    if name in SUPPLIED or name in (*letters.NAMES, "random") or unsupported.construct_of(function):
         return True
     return name != "count" and not are_ordinary(arguments_of(function))
 
@@ -35,6 +37,10 @@ def call(scope: Scope, element: Element) -> str | None:
     if text := decimals.computation(scope, element):
         return text
     name, arguments = call_of(element)
+    if name in letters.NAMES:
+        return letters.call(scope, element)
+    if name == "random" and not arguments:
+        return _RANDOM
     if name in ("sum", "avg", "make_interval"):
         return computation(scope, element)
     if name in ("min", "max") and (found := enums.extreme(scope, element)):
@@ -44,8 +50,12 @@ def call(scope: Scope, element: Element) -> str | None:
     else:
         keep_numbers(scope, alternatives_of(element))
 
-    if name not in SUPPLIED or not arguments or not isinstance(element, Function):
-        return None
+    is_supplied = name in SUPPLIED and arguments and isinstance(element, Function)
+    return _supplied(scope, element) if is_supplied else None
+
+
+def _supplied(scope: Scope, element: Function[Any]) -> str | None:
+    name, arguments = call_of(element)
     if name == "date_trunc":
         return time_fields.date_trunc(scope, arguments)
     if name == "timezone":

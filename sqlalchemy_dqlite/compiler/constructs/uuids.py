@@ -42,7 +42,7 @@ def is_text(type_: Any) -> bool:
 def problem_of_key(dialect: Any, child: Element, parent: Element) -> str | None:
     """Return the problem and the remedy, if only one side of a foreign key stores 32 digits."""
     for digits, other in (child, parent), (parent, child):
-        if _has_digits(dialect, digits.type) and _has_other_form(dialect, other.type):
+        if has_digits(dialect, digits.type) and _has_other_form(dialect, other.type):
             return (
                 f"the foreign key from {child} to {parent} would match no row: {digits} stores a"
                 f" UUID as 32 digits, unlike {other}, which is {other.type!r}. Give both the same"
@@ -51,7 +51,8 @@ def problem_of_key(dialect: Any, child: Element, parent: Element) -> str | None:
     return None
 
 
-def _has_digits(dialect: Any, type_: Any) -> bool:
+def has_digits(dialect: Any, type_: Any) -> bool:
+    """Whether a type stores a UUID as 32 digits."""
     is_uuid = isinstance(stored_type(type_, dialect), Uuid)
     return is_uuid and not has_own(type_, dialect, "bind_processor")
 

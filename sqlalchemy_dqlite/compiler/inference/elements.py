@@ -24,6 +24,7 @@ from sqlalchemy import (
 from sqlalchemy.sql import operators
 from sqlalchemy.sql.elements import ExpressionClauseList
 from sqlalchemy.sql.functions import Function
+from sqlalchemy.types import NullType
 
 from ...common import internals
 
@@ -74,6 +75,12 @@ def typed_text(element: Element) -> str:
     if isinstance(element, ColumnClause):
         return element.name if element.is_literal else ""
     return element.text if isinstance(element, TextClause) else ""
+
+
+def is_untyped_sql(element: Element) -> bool:
+    """Whether an element is `text()`, or a `column()` without a type. SQLite gives its meaning."""
+    is_sql = isinstance(element, ColumnClause | TextClause) and isinstance(element.type, NullType)
+    return is_sql and not (isinstance(element, ColumnClause) and internals.proxied_by(element))
 
 
 def interval_parts(element: Element) -> list[tuple[Element, str]]:

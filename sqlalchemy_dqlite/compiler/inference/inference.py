@@ -60,7 +60,7 @@ _BASES: dict[Kind, type | tuple[type, ...]] = {
 _FORMATS = {
     internals.storage_format(each) for each in (sqlite.DATETIME, sqlite.DATE, sqlite.TIME, object)
 }
-_GIVE_FLOATS = {"exp", "ln", "log", "log10", "pow", "power", "sqrt"}
+_GIVE_FLOATS = {"exp", "ln", "log", "log10", "pow", "power", "random", "sqrt"}
 _ONE_WORD = re.compile(r'[\w."]+')
 
 _SHIFTS = {

@@ -49,7 +49,7 @@ _ORDINARY_TYPES = {
     types.INTEGER, types.BIGINT, types.VARCHAR, types.TEXT,
 }  # fmt: skip
 _COMPUTING = {*ARITHMETIC, operators.floordiv, operators.mod}
-_NEVER_ORDINARY = {"date_trunc", "make_interval"}
+_NEVER_ORDINARY = {"date_trunc", "lower", "make_interval", "upper"}
 #: The signs of `astext`.
 AS_TEXT = ("->>", "#>>")
 BOOLEAN_AGGREGATES = {"bool_and": "min", "every": "min", "bool_or": "max"}

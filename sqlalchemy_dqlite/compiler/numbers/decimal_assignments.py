@@ -25,7 +25,7 @@ from ..inference.decimal_kinds import (
     sources_of,
     unrounded_parts,
 )
-from ..inference.elements import Element, bare, call_of
+from ..inference.elements import Element, bare, call_of, operands_of
 from ..inference.kinds import INTEGER
 from ..inference.scope import Scope
 from .decimals import exact, is_computed, size_of
@@ -72,22 +72,40 @@ def fitted(scope: Scope, column: Element, value: Element) -> Element:
             return value
         _carry(scope, value, scale_of(type_))
         return Stored(value, column)
-    if (
-        scope.kind(column) is INTEGER
-        and Number.RATIO <= scope.inference.number(value) <= Number.FLOAT
-    ):
+    if scope.kind(column) is INTEGER and (can_round(scope, value) or _has_any_number(value)):
         return Stored(value, column)
     return value
+
+
+def can_round(scope: Scope, value: Element) -> bool:
+    """Whether a value may have a fraction, and `to_integer` can be used in this place."""
+    number = scope.inference.number(value)
+    is_exact = number in (Number.RATIO, Number.DECIMAL)
+    return not scope.is_in_schema if is_exact else number in (Number.LITERAL, Number.FLOAT)
+
+
+def _has_any_number(value: Element) -> bool:
+    """Whether a computation has a parameter whose type is only that of the column beside it."""
+    return any(_is_named(bare(each)) or _has_any_number(each) for each in operands_of(bare(value)))
+
+
+def _is_named(value: Element) -> bool:
+    return isinstance(value, BindParameter) and not value.unique
+
+
+def to_integer(scope: Scope, value: Element) -> str:
+    """Compile the nearest integer: a float's half goes to the even side, a decimal's from 0."""
+    if scope.inference.number(value) in (Number.RATIO, Number.DECIMAL):
+        return f"numeric_store({exact(scope, value)}, 19, 0)"
+    number = scope.operand(value)
+    return f"iif(abs({number}) < {2**51}, {number} + {_SHIFT} - {_SHIFT}, {number})"
 
 
 def stored(scope: Scope, element: Stored) -> str:
     """Compile a value that is rounded for its column, or refused."""
     value, type_ = element.value, scope.inference.decimal_type(element.target)
-    if type_ is None and scope.inference.number(value) in (Number.LITERAL, Number.FLOAT):
-        number = scope.operand(value)
-        return f"iif(abs({number}) < {2**51}, {number} + {_SHIFT} - {_SHIFT}, {number})"
     if type_ is None:
-        return f"numeric_store({exact(scope, value)}, 19, 0)"
+        return to_integer(scope, value)
 
     compiler, convert = scope.compiler, _conversion(scope, element.target)
     if isinstance(value, BindParameter) and convert:
@@ -141,7 +159,7 @@ def _conversion(scope: Scope, column: Element) -> Processor | None:
 
 def _is_whole(value: Element) -> bool:
     if isinstance(value, BinaryExpression) and value.operator in (operators.add, operators.sub):
-        return _is_whole(value.left) and _is_whole(value.right)
+        return all(_is_whole(each) and not _is_named(each) for each in (value.left, value.right))
     is_plain = isinstance(value, _PLAIN)
     return is_plain and isinstance(value.type, types.Integer) and not internals.proxied_by(value)
 

@@ -32,12 +32,14 @@ from ..inference.decimal_kinds import (
     Number,
     has_quotient,
     inputs_of,
+    is_rounded,
     is_stored,
     is_typed_sql,
     sources_of,
+    unrounded_parts,
 )
-from ..inference.elements import Element, bare, call_of, is_distinct
-from ..inference.kinds import FRACTION, INTEGER, Type
+from ..inference.elements import Element, bare, call_of, is_distinct, is_whole_number, typed_text
+from ..inference.kinds import FRACTION, Type
 from ..inference.scope import Scope
 from .plain_sql import ANY_PLACES
 
@@ -83,13 +85,11 @@ def computation(scope: Scope, element: Element) -> str | None:
 
 
 def cast(scope: Scope, element: Cast[Any]) -> str | None:
-    """Compile a cast to or from a decimal. PostgreSQL rounds to an integer, and SQLite cuts."""
+    """Compile a cast to a decimal, or from one to a float."""
     if text := computation(scope, element):
         return text
     if scope.is_in_schema or not scope.are_decimals(element.clause):
         return None
-    if scope.kind(element) is INTEGER:
-        return f"CAST(numeric_value(numeric_round({exact(scope, element.clause)}, 0)) AS INTEGER)"
     if scope.kind(element) is FRACTION:
         return f"CAST({nearest(scope, element.clause)} AS {scope.sql(element.typeclause)})"
     return None
@@ -212,8 +212,29 @@ def result_type(scope: Scope, column: Element, guessed: Type) -> Type | None:
     value, stack = bare(column), scope.compiler.stack
     if len(stack) == 1 and not has_quotient(value) and _may_return_texts(stack[0]["selectable"]):
         scope.notes.all_digits_of = value
-    scale = getattr(used, "scale", 0)
-    return ComputedNumeric(scale=DEFAULT_PLACES if scale is None else scale)
+    return _with_least_places(scope, column, used)
+
+
+def _with_least_places(scope: Scope, column: Element, used: Type) -> Type:
+    """Return the type of a computed decimal, with the places that PostgreSQL shows at least."""
+    parts = [*unrounded_parts(column)]
+    rounded = [call_of(each)[1][1:] for each in parts if call_of(each)[0] == "round"]
+    if isinstance(used, ExactNumeric) and not rounded:
+        return ComputedNumeric(scale=DEFAULT_PLACES if used.scale is None else used.scale)
+
+    given = [bare(places[0]) for places in rounded if places]
+    scales = [
+        *(int(typed_text(each)) for each in given if is_whole_number(each)),
+        *(scope.inference.places(each) or 0 for each in parts if not _hides_places(each)),
+    ]
+    type_ = ComputedNumeric(scale=max([0, *scales]))
+    type_.places_from = tuple(each.key for each in given if isinstance(each, BindParameter))
+    return type_
+
+
+def _hides_places(part: Element) -> bool:
+    """Whether a value may have fewer places than the inference allows it."""
+    return not isinstance(part, Cast) and any(map(is_rounded, unrounded_parts(part)))
 
 
 def widest_type(scope: Scope, column: Element, guessed: Type) -> Type:

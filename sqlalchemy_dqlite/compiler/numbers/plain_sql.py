@@ -1,4 +1,4 @@
-"""Rewrites a compiled statement without `numeric_*()` and `unicode_fold()`.
+"""Rewrites a compiled statement without `numeric_*()` and `unicode_*()`.
 
 That is for a schema, or for a member that lacks them. The statement keeps its parameters, in their
 order. Decimals become floats. Where the places of an exact result are known, it is rounded to them,
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.sql import Token, single_tokens
 from dqlite_dbapi.sql.identifiers import closing, items, operands, replaced
-from dqlite_dbapi.sql.member_functions import NUMERIC_FUNCTIONS
+from dqlite_dbapi.sql.member_functions import IN_VIEW, LETTER_FUNCTIONS, NUMERIC_FUNCTIONS
 from dqlite_dbapi.sql.rounding import MAX_PLACES, SAFE_PLACES, places_of_literal
 from dqlite_dbapi.sql.tokenizer import Tokens, used_names
 
@@ -21,6 +21,20 @@ from ...types.decimals import DEFAULT_PLACES
 
 #: Begins one side of `ilike()`. The comment tells it from the program's own call.
 FOLD = "unicode_fold(/* ilike */ "
+#: Follows the name of a function for `lower()` and `upper()`, unlike in a call of the program.
+CASE = "(/* case */ "
+#: Opens a text whose letters beyond ASCII, if it has any, SQLite's own functions would get wrong.
+ANY_LETTERS = "(/* any letters */ "
+#: The problem that SQL reports for such a text, in the way of `microseconds.checked`.
+OTHER_LETTERS = "letters beyond ASCII"
+#: The ranges of Unicode that have letters with a case.
+_HAS_CASE = (
+    "*[\xb5\xc0-\u058f\u10a0-\u10ff\u1e00-\u1fff\u2126-\u2184\u24b6-\u24e9\u2c00-\u2d2f"
+    "\ua640-\ua7ff\uff21-\uff5a\U00010400-\U0001044f]*"
+)
+_ONLY_ASCII = (
+    f"(SELECT iif(t GLOB '{_HAS_CASE}', json_type('0', '{OTHER_LETTERS} ' || t), t) FROM (SELECT "  # noqa: S608
+)
 #: Encloses an operand whose places are not known. In SQLite, this `+` has no effect.
 ANY_PLACES = "(+{})"
 #: A parameter's position among the `?`, or its name.
@@ -45,6 +59,40 @@ def with_lower(sql: str) -> str:
     tokens = single_tokens(sql)
     changes = [(tokens[at].start, tokens[at + 2].start, "lower(") for at in _folds(sql, tokens)]
     return replaced(sql, changes)
+
+
+def with_own_case(sql: str, *, is_checked: bool) -> str:
+    """Return a statement with the members' `lower()` and `upper()`.
+
+    `is_checked`: it fails where it meets a letter that SQLite's own do not know.
+    """
+    if CASE not in sql:
+        return sql
+    tokens = single_tokens(sql)
+    changes: list[tuple[int, int, str]] = []
+    for at, token in enumerate(tokens):
+        if token.text in LETTER_FUNCTIONS and sql.startswith(CASE, token.end):
+            name = token.text.removeprefix("unicode_") if "unicode" in token.text else ""
+            changes.append((token.start, token.end + len(CASE), f"{name}("))
+        elif is_checked and sql.startswith(ANY_LETTERS, token.start):
+            end = closing(tokens, at)
+            if any(each.upper == "OVER" for each in tokens[at:end]):
+                return sql  # a subquery would change its window
+            changes.append((token.start, token.start + len(ANY_LETTERS), _ONLY_ASCII))
+            changes.append((tokens[end].start, tokens[end].end, " AS t))"))
+    return replaced(sql, changes)
+
+
+def for_view(sql: str) -> str:
+    """Return a CREATE VIEW with the names that our functions have there."""
+    ours = (
+        token
+        for token in single_tokens(sql)
+        if (token.text in NUMERIC_FUNCTIONS and sql.startswith("(", token.end))
+        or (token.text in LETTER_FUNCTIONS and sql.startswith(CASE, token.end))
+        or sql.startswith(FOLD, token.start)
+    )
+    return replaced(sql, [(token.start, token.start, IN_VIEW) for token in ours])
 
 
 def lower_can_fold(text: str) -> bool:

@@ -1,0 +1,105 @@
+"""Compiles `lower()` and `upper()` for all alphabets, by the members' functions.
+
+No index can have those. But they change ASCII as SQLite's own do, and nothing else into ASCII. So
+beside `=` and IN stands a range that follows from them, and that an index on `lower(x)` serves.
+"""
+
+from __future__ import annotations
+
+from sqlalchemy import BindParameter, ScalarSelect
+from sqlalchemy.sql import operators
+
+from ..inference.elements import Element, bare, call_of, is_untyped_sql
+from ..inference.scope import Scope
+from ..numbers.plain_sql import ANY_LETTERS, CASE
+from ..times.spellings import rows_of_list
+
+NAMES = ("lower", "upper")
+_NEGATIONS = {
+    operators.eq: "",
+    operators.in_op: "",
+    operators.ne: "NOT ",
+    operators.not_in_op: "NOT ",
+}
+
+
+def call(scope: Scope, element: Element) -> str | None:
+    """Compile a call, unless its SQL is typed, or part of a schema."""
+    if not _is_ours(scope, element):
+        return None
+    name, (text,) = call_of(element)
+    return f"unicode_{name}{CASE}{ANY_LETTERS}{scope.sql(text)}))"
+
+
+def is_searched(scope: Scope, element: Element) -> bool:
+    """Whether an expression is such a call of what may be stored."""
+    return _is_ours(scope, element) and not isinstance(call_of(element)[1][0], BindParameter)
+
+
+def search(scope: Scope, value: Element, sign: str, other: str) -> str:
+    """Compare a call with a text. If that is ASCII, SQLite's own function gives the same."""
+    return f"{_of_any_row(scope, value)} {sign} {ANY_LETTERS}{other})"
+
+
+def comparison(scope: Scope, binary: Element) -> str | None:
+    """Compile `=`, IN and their opposites, with the range for an index."""
+    left, right, negation = bare(binary.left), bare(binary.right), _NEGATIONS.get(binary.operator)
+    pairs = [(a, b) for a, b in ((left, right), (right, left)) if is_searched(scope, a)]
+    if not pairs or negation is None:
+        return None
+    if binary.operator in (operators.in_op, operators.not_in_op):
+        found = _membership(scope, left, right)
+        return found and f"({negation}{found})"
+
+    value, other = pairs[0]
+    if negation:
+        return search(scope, value, "!=", scope.sql(other))
+    ranges = (_range(scope, a, *_bounds(a, scope.sql(b))) for a, b in pairs)
+    return f"({search(scope, value, '=', scope.sql(other))} AND {' AND '.join(ranges)})"
+
+
+def _membership(scope: Scope, value: Element, items: Element) -> str | None:
+    if isinstance(items, BindParameter):
+        rows = rows_of_list(scope, items)
+    elif isinstance(items, ScalarSelect):
+        rows = f"(SELECT NULL AS column1 WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)})"  # noqa: S608
+    else:
+        return None
+    item = f"{ANY_LETTERS}column1)"
+    beyond_ascii = f"FROM {rows} WHERE ascii_to{CASE}{item}) > column1"
+    low, high = _bounds(value, "column1")
+    wide = _range(
+        scope, value, f"(SELECT min({low}) {beyond_ascii})", f"(SELECT max({high}) {beyond_ascii})"
+    )
+    listed = scope.sql(items)
+    exact = f"{_of_any_row(scope, value)} IN {listed}"
+    return f"(({_own(scope, value)} IN {listed} OR {wide}) AND {exact})"
+
+
+def _bounds(value: Element, other: str) -> tuple[str, str]:
+    text = f"{call_of(value)[0]}({other})"
+    return f"ascii_from{CASE}{text})", f"ascii_to{CASE}{text})"
+
+
+def _range(scope: Scope, value: Element, low: str, high: str) -> str:
+    """Without `likelihood`, SQLite would prefer any other index to a range."""
+    own = _own(scope, value)
+    return f"(likelihood({own} >= {low}, 0.0001) AND likelihood({own} <= {high}, 0.0001))"
+
+
+def _own(scope: Scope, element: Element) -> str:
+    name, (text,) = call_of(element)
+    return f"{name}({scope.sql(text)})"
+
+
+def _of_any_row(scope: Scope, element: Element) -> str:
+    name, (text,) = call_of(element)
+    return f"unicode_{name}{CASE}{scope.sql(text)})"
+
+
+def _is_ours(scope: Scope, element: Element) -> bool:
+    name, arguments = call_of(element)
+    if name not in NAMES or len(arguments) != 1 or scope.is_in_schema:
+        return False
+    dialect: Element = scope.compiler.dialect
+    return dialect.ilike != "ascii" and not is_untyped_sql(bare(arguments[0]))
