@@ -10,6 +10,7 @@ from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import split
+from dqlite_dbapi.sql.member_functions import IN_VIEW
 
 from ..common.driver_calls import driver_connection
 from ..transactions.active_migrations import note_second_connection
@@ -20,7 +21,7 @@ from ..transactions.pool_return import note_ddl
 from .for_update import execute_locked
 from .keys_and_defaults import check_defaults, check_foreign_keys
 from .missing_schema import raise_if_schema_is_missing
-from .plain_members import PlainMembers
+from .plain_members import PlainMembers, for_schema
 from .steps.schema_cache import CachingDialect
 from .unreadable_times import raise_if_time_is_refused
 
@@ -56,7 +57,9 @@ class Statements(Transactions, CachingDialect):
         connection: Driver = self.get_driver_connection(cursor.connection)  # type: ignore[arg-type]
         session = connection.control.session
         if is_ddl := _CREATE_OR_ALTER.match(statement):
-            statement = self._plain_members.for_schema(session, statement)
+            statement = for_schema(statement)
+            if IN_VIEW in statement:
+                statement = self._plain_members.fitted_view(session, statement)
         if session.description not in self._plain_members.complete:
             statement = self._plain_members.fitted(session, statement, [parameters])
 

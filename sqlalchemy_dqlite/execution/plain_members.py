@@ -1,4 +1,4 @@
-"""Keeps our SQL functions out of schemas, and away from members that lack them.
+"""Keeps our SQL functions out of tables and triggers, and away from members that lack them.
 
 Plain libdqlite has neither `unicode_*()` nor `numeric_*()`, and an application can replace the
 latter. The leader's description tells which it has, so no request is needed to find out. Only after
@@ -98,30 +98,15 @@ class PlainMembers:
             raise _refusal_of_letters(CASE, error.address) from error
         return None
 
-    def for_schema(self, session: Session, sql: str) -> str:
-        """Return a CREATE or ALTER whose stored SQL has our functions only if it is a view.
-
-        A program may have compiled a query to text, and made a view or a trigger of it. Raises
-        `NotSupportedError` for a view that the leader would get wrong.
-        """
-        if "unicode_" not in sql and _NUMERIC not in sql:
-            return sql
-        words = [token.upper for token in single_tokens(sql) if token.depth == 0]
-        if words[0] == "CREATE" and "TABLE" in words[1:3] and "AS" in words:
-            return sql  # it stores only the rows
-        if words[0] != "CREATE" or "VIEW" not in words[1:3]:
-            return with_floats(with_lower(with_own_case(sql, is_checked=False)))
-
+    def fitted_view(self, session: Session, sql: str) -> str:
+        """Return a CREATE VIEW for the leader; raises `NotSupportedError` if it has none."""
         changes = _changes(session.description, self._dialect.ilike)
-        sql = sql.replace(IN_VIEW, "")
-        has_functions = _Change.CASE_FOR_ASCII not in changes
-        letters = {*changes, *(() if has_functions else _PLAIN)} - {_Change.FLOATS}
-        sql = self._changed(letters, sql, ())
-        if not has_functions and (FOLD in sql or CASE in sql):
+        is_old = _Change.CASE_FOR_ASCII in changes  # its views can use none of our functions
+        changes = {*changes, *(_PLAIN if is_old else ())}
+        sql = self._changed(changes - {_Change.FLOATS}, sql.replace(IN_VIEW, ""), ())
+        if is_old and (FOLD in sql or CASE in sql):
             raise _refusal_of_letters(sql, session.address)
-        return for_view(
-            sql if has_functions and _Change.FLOATS not in changes else with_floats(sql)
-        )
+        return for_view(with_floats(sql) if _Change.FLOATS in changes else sql)
 
     def _changed(self, changes: Collection[_Change], sql: str, rows: Sequence[Any]) -> str:
         if FOLD in sql and (
@@ -142,6 +127,21 @@ class PlainMembers:
             )
             warn_once(self._dialect, message, topic="decimals")
         return plain
+
+
+def for_schema(sql: str) -> str:
+    """Return a CREATE or ALTER whose stored SQL has our functions only if it is a view.
+
+    A program may have compiled a query to text, and made a view or a trigger of it.
+    """
+    if "unicode_" not in sql and _NUMERIC not in sql:
+        return sql
+    words = [token.upper for token in single_tokens(sql) if token.depth == 0]
+    if words[:1] == ["CREATE"] and "VIEW" in words[1:3]:
+        return for_view(sql)
+    is_copy = "TABLE" in words[1:3] and words[0] == "CREATE" and "AS" in words
+    is_stored = words[:1] in (["CREATE"], ["ALTER"]) and not is_copy
+    return with_floats(with_lower(with_own_case(sql, is_checked=False))) if is_stored else sql
 
 
 def _refusal_of_letters(sql: str, address: str | None) -> NotSupportedError:

@@ -21,8 +21,9 @@ from .bulk import BulkReflection
 if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ReflectedIndex
 
-#: An inspector with this key in its `info_cache` gets all of each index, whatever the dialect.
-WHOLE_INDEXES = "dqlite_whole_indexes"
+#: An inspector with this key in its `info_cache` gets the schema as it is stored, whatever the
+#: dialect: all of each index, and no name for a key that has none.
+AS_STORED = "dqlite_as_stored"
 _OF_CONSTRAINT = "sqlite_autoindex"
 #: The places before a colon at which `text()` would see a parameter, or remove a backslash.
 _BEFORE_COLON = re.compile(r"(?<![:\w$])(?=:[\w$]+(?![:\w$]))|(?<=\\)(?=:[\w$]*(?![:\w$]))")
@@ -54,7 +55,7 @@ class IndexReflection(BulkReflection):
                 continue
             if parts and parts.condition:
                 index["dialect_options"]["sqlite_where"] = text(for_text(parts.condition))
-            if parts and (meaning_of(self).translates_ddl or WHOLE_INDEXES in (cache or ())):
+            if parts and (meaning_of(self).translates_ddl or AS_STORED in (cache or ())):
                 index.update(_keys(columns, parts.keys))
             elif None in columns:
                 util.warn(f"Skipped unsupported reflection of expression-based index {name}")

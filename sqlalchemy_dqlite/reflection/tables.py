@@ -19,7 +19,7 @@ from dqlite_dbapi.sql.virtual_tables import TableKinds
 
 from ..common.key_names import postgresql_names
 from ..common.meaning import meaning_of
-from .indexes import WHOLE_INDEXES, IndexReflection
+from .indexes import AS_STORED, IndexReflection
 
 if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ReflectedColumn
@@ -100,8 +100,8 @@ class DqliteReflection(IndexReflection):
         Autogenerate does not get these: its revisions also run on a SQLite file.
         """
         unnamed = [key for key in keys if key["name"] is None]
-        is_compared = WHOLE_INDEXES in (kw.get("info_cache") or ())
-        if not unnamed or is_compared or not meaning_of(self).translates_ddl:
+        as_stored = AS_STORED in (kw.get("info_cache") or ())
+        if not unnamed or as_stored or not meaning_of(self).translates_ddl:
             return keys
         sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
         if not sql.startswith("CREATE TABLE"):

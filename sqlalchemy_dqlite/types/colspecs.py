@@ -88,7 +88,7 @@ def name_on_postgresql(type_: types.TypeEngine[Any]) -> str | None:
         type_ = type_.impl_instance
     modules = (each.__module__ for each in type(type_).__mro__)
     is_theirs = any(each.startswith("sqlalchemy.dialects.postgresql") for each in modules)
-    return type_.__visit_name__ if is_theirs else None
+    return getattr(type_, "__visit_name__", None) if is_theirs else None
 
 
 def _is_rounded(document: str) -> bool:

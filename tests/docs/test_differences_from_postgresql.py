@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-from datetime import date, datetime, timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import cast, extract, func, literal
+from sqlalchemy.dialects import postgresql
 
 from tests.support.postgres import running_postgres
-from tests.support.sample_table import KEY, SAMPLE, fill
+from tests.support.sample_table import SAMPLE, fill
 
 pytestmark = pytest.mark.programs
 
@@ -20,10 +21,9 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "topics" / "coming-from-po
 c = SAMPLE.c
 ERROR = "an error"
 NOON = datetime(2021, 1, 3, 13)
-#: The table as a model with a partial index declares it.
-INDEXED = SAMPLE.to_metadata(sa.MetaData())
-sa.Index("present", INDEXED.c.n, sqlite_where=INDEXED.c.at == NOON)
-LITERAL_KEY = sa.bindparam("key", "on", sa.JSON.JSONStrIndexType, literal_execute=True)
+ADDRESS = postgresql.INET().with_variant(sa.String(), "dqlite")
+DOCUMENT = postgresql.JSONB().with_variant(sa.JSON(), "dqlite")
+NAMES = sa.Table("names", sa.MetaData(), sa.Column("name", sa.Text))
 
 
 def first(*expressions):
@@ -35,9 +35,67 @@ def stored(text):
     return sa.text(f"UPDATE sample SET at = '{text}' WHERE id = 1")
 
 
-#: By the subject of each row: statements, the last one's first row here, and on PostgreSQL.
+#: By the sentence of each row: statements, the last one's first row here, and on PostgreSQL.
 ROWS = {
-    "a `Numeric` that plain SQL or 0.7.0 has left inexact": (
+    "NULL sorts first.": ([sa.select(c.n).order_by(c.n)], (None,), (-2,)),
+    "`now()` has whole seconds.": (
+        first(func.length(cast(func.now(), sa.String)) == len("2024-01-01 00:00:00")),
+        (True,),
+        (False,),
+    ),
+    "A division by zero gives NULL.": (
+        [SAMPLE.update().values(n=c.n / 0), *first(c.n)],
+        (None,),
+        ERROR,
+    ),
+    "A cast to text gives what is stored.": (first(cast(c.flag, sa.String)), ("1",), ("true",)),
+    "Typed SQL and `op()` mean what they mean in SQLite.": (
+        [sa.select(sa.text("price - 0.10 < 0.20"), c.price.op("%")(2)).where(c.id == 2)],
+        (True, 0),
+        (False, Decimal("0.30")),
+    ),
+    "A function that SQLite has is SQLite's.": (
+        first(func.round(1234, -2), func.substr("abc", -2)),
+        (1234, "bc"),
+        (1200, "abc"),
+    ),
+    "An index or a CHECK knows the case of only A to Z.": (
+        [
+            sa.schema.CreateTable(NAMES),
+            sa.schema.CreateIndex(sa.Index("one", func.lower(NAMES.c.name), unique=True)),
+            NAMES.insert().values([("Émile",), ("émile",)]),
+            sa.select(func.count(NAMES.c.name)),
+        ],
+        (2,),
+        ERROR,
+    ),
+    "`extract()` gives whole seconds of a time.": (
+        first(extract("second", c.at), extract("epoch", c.at)),
+        (59, 1706745599),
+        (Decimal("59.999999"), Decimal("1706745599.999999")),
+    ),
+    "The days of an interval are its length in whole days.": (
+        first(extract("day", c.n * timedelta(hours=4))),
+        (1,),
+        (0,),
+    ),
+    "DISTINCT and GROUP BY count the order of a document's keys.": (
+        [
+            sa.select(func.count()).select_from(
+                sa.union(
+                    *(sa.select(literal(dict.fromkeys(keys, 1), DOCUMENT)) for keys in ("ab", "ba"))
+                ).subquery()
+            )
+        ],
+        (2,),
+        (1,),
+    ),
+    "A time from another writer is compared and grouped as it is stored.": (
+        [stored("2021-01-03T12:00"), *first(c.at < NOON, c.at + timedelta() < NOON)],
+        (False, True),
+        (True, True),
+    ),
+    "An amount that typed SQL has left inexact is grouped and joined as it is stored.": (
         [
             sa.text("UPDATE sample SET price = price - 19.69 WHERE id = 1"),
             sa.select(func.count(c.price.distinct())),
@@ -45,110 +103,21 @@ ROWS = {
         (3,),
         (2,),
     ),
-    "decimals in `text()` and `CreateView`; `%`, CAST and most functions in a schema": (
-        [sa.text("SELECT price - 0.10 < 0.20 FROM sample WHERE id = 2")],
+    "A quotient, a power, and a very long result keep about 16 digits.": (
+        first(c.price / 3, func.power(c.price, 2), func.greatest(c.price + 10**16, 0)),
+        (Decimal("6.663333333333333"), 19.99**2, 10**16 + 20),
+        (Decimal("6.6633333333333333"), Decimal("399.6001"), 10**16 + Decimal("19.99")),
+    ),
+    "A variant behaves as the type that stands in for it.": (
+        first(cast("10.0.0.1", ADDRESS) < cast("9.0.0.1", ADDRESS)),
         (True,),
         (False,),
     ),
-    "`power()`, `sqrt()` and other functions of decimals": (
-        first(func.power(c.price, 2)),
-        (19.99**2,),
-        (Decimal("399.6001"),),
-    ),
-    "a quotient of decimals": (
-        first(c.price / 3),
-        (Decimal("6.663333333333333"),),
-        (Decimal("6.6633333333333333"),),
-    ),
-    "a float or a quotient in a `Numeric` without a scale; `n / 3` of integers": (
-        first(c.n / 3),
-        (Decimal("2.3333333333"),),
-        (Decimal("2.3333333333333333"),),
-    ),
-    "a computed decimal of more than 15 digits": (
-        first(func.max(c.price + 10**16)),
-        (10**16 + 20,),
-        (10**16 + Decimal("19.99"),),
-    ),
-    "a product with a parameter, or a quotient, in a UNION that begins with a column": (
-        [sa.union(*first(c.price), *first(c.price * Decimal("0.1"))).order_by("price")],
-        (Decimal("2.00"),),
-        (Decimal("1.999"),),
-    ),
-    "`Numeric(10)`, and a cast to it": (
+    "`Numeric(10)` keeps a fraction.": (
         first(cast(c.price, sa.Numeric(10))),
         (Decimal("19.99"),),
         (20,),
     ),
-    '`n * bindparam("x")` of an `Integer`, if `x` is a float': (
-        [SAMPLE.update().values(n=c.id * sa.bindparam("x", 2.7, sa.Integer)), *first(c.n)],
-        (2.7,),
-        (3,),
-    ),
-    "a cast of a `Float`, or of a quotient of integers, to `Integer`": (
-        first(cast(c.n / 4, sa.Integer)),
-        (1,),
-        (2,),
-    ),
-    "`round()` of a `Float`": (first(func.round(cast(2.5, sa.Float))), (3,), (2,)),
-    "division by zero": (first(c.n / 0), (None,), ERROR),
-    "`random()`": (first(func.abs(func.random()) > 1), (True,), (False,)),
-    "`now()`": (
-        first(func.length(cast(func.now(), sa.String)) == len("2024-01-01 00:00:00")),
-        (True,),
-        (False,),
-    ),
-    "`extract()` of `second`, and of a stored value's `epoch`": (
-        first(extract("second", c.at), extract("epoch", c.at)),
-        (59, 1706745599),
-        (Decimal("59.999999"), Decimal("1706745599.999999")),
-    ),
-    "the days of an interval": (
-        first(extract("day", c.n * timedelta(hours=4))),
-        (1,),
-        (0,),
-    ),
-    "`func.date(at)`, `lag(at)`": (
-        [sa.select(func.date(c.day), func.lag(c.day).over(order_by=c.id)).order_by(c.id).offset(1)],
-        ("2021-01-03", "2024-02-29"),
-        (date(2021, 1, 3), date(2024, 2, 29)),
-    ),
-    "one time with and without `.000000`": (
-        [stored(NOON), sa.select(func.count(c.at.distinct()))],
-        (3,),
-        (2,),
-    ),
-    "a comparison that a partial index repeats": (
-        [stored(NOON), sa.select(func.count()).where(INDEXED.c.at == NOON)],
-        (1,),
-        (2,),
-    ),
-    "a time that another program stored with `T`, an offset or as a number": (
-        [stored("2021-01-03T12:00"), *first(c.at < NOON, c.at + timedelta() < NOON)],
-        (False, True),
-        (True, True),
-    ),
-    "a time beside a text": (first(c.at > sa.text("'2024-01-31T12:00'")), (False,), (True,)),
-    "a difference of times beside a number, as in `ended - began > 60`": (
-        first(c.until - c.at > 60),
-        (False,),
-        ERROR,
-    ),
-    "a cast to text": (
-        first(cast(c.flag, sa.String), cast(c.key, sa.String)),
-        ("1", KEY.hex),
-        ("true", str(KEY)),
-    ),
-    "`as_string()` of a JSON Boolean, in a CHECK, a computed column or with a literal key": (
-        first(cast(c.doc[LITERAL_KEY].as_string(), sa.String)),
-        ("1",),
-        ("true",),
-    ),
-    "a text that is no label of an `Enum`": (first(c.tier > "tin"), (None,), ERROR),
-    "`like()`": (first(c.word.like("true")), (True,), (False,)),
-    "`lower()`, `upper()`, and `ilike()` in a schema": (first(func.lower("Ä")), ("Ä",), ("ä",)),
-    "a backslash in a LIKE pattern": (first(literal("%").like("\\%")), (False,), (True,)),
-    "`order_by()`": ([sa.select(c.n).order_by(c.n)], (None,), (-2,)),
 }
 
 

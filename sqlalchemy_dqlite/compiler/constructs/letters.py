@@ -6,13 +6,20 @@ beside `=` and IN stands a range that follows from them, and that an index on `l
 
 from __future__ import annotations
 
-from sqlalchemy import BindParameter, ScalarSelect
+import json
+from typing import Any
+
+from sqlalchemy import BindParameter, Dialect, ScalarSelect, types
 from sqlalchemy.sql import operators
 
+from dqlite_dbapi.sql.identifiers import literal
+
+from ...common import internals
+from ...types.decimals import Processor
 from ..inference.elements import Element, bare, call_of, is_untyped_sql
+from ..inference.kinds import Type
 from ..inference.scope import Scope
 from ..numbers.plain_sql import ANY_LETTERS, CASE
-from ..times.spellings import rows_of_list
 
 NAMES = ("lower", "upper")
 _NEGATIONS = {
@@ -21,6 +28,25 @@ _NEGATIONS = {
     operators.ne: "NOT ",
     operators.not_in_op: "NOT ",
 }
+
+
+class _JsonList(types.UserDefinedType[Any]):
+    """Sends the list of an IN as JSON."""
+
+    cache_ok = True
+
+    def __init__(self, item: Type) -> None:
+        self.item = item
+
+    def bind_processor(self, dialect: Dialect) -> Processor:
+        """Return the function that serializes a list."""
+        convert = self.item.dialect_impl(dialect).bind_processor(dialect)
+        return lambda items: json.dumps([*(map(convert, items) if convert else items)], default=str)
+
+    def literal_processor(self, dialect: Dialect) -> Processor:
+        """Return the function that writes a list into the SQL."""
+        serialize = self.bind_processor(dialect)
+        return lambda items: literal(serialize(items))
 
 
 def call(scope: Scope, element: Element) -> str | None:
@@ -59,25 +85,25 @@ def comparison(scope: Scope, binary: Element) -> str | None:
 
 
 def _membership(scope: Scope, value: Element, items: Element) -> str | None:
-    if isinstance(items, BindParameter):
-        rows = rows_of_list(scope, items)
+    if isinstance(items, BindParameter):  # as one parameter, since the SQL has it four times
+        listed = internals.with_other_type(items, _JsonList(items.type))
+        listed.expanding = False
+        rows = f"FROM json_each({scope.sql(listed)})"
     elif isinstance(items, ScalarSelect):
-        rows = f"(SELECT NULL AS column1 WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)})"  # noqa: S608
+        rows = f"FROM (SELECT NULL AS value WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)})"  # noqa: S608
     else:
         return None
-    item = f"{ANY_LETTERS}column1)"
-    beyond_ascii = f"FROM {rows} WHERE ascii_to{CASE}{item}) > column1"
-    low, high = _bounds(value, "column1")
+    low, high = _bounds(value, "value")
+    beyond_ascii = f"{rows} WHERE {low} < {high}"
     wide = _range(
         scope, value, f"(SELECT min({low}) {beyond_ascii})", f"(SELECT max({high}) {beyond_ascii})"
     )
-    listed = scope.sql(items)
-    exact = f"{_of_any_row(scope, value)} IN {listed}"
-    return f"(({_own(scope, value)} IN {listed} OR {wide}) AND {exact})"
+    exact = f"{_of_any_row(scope, value)} IN (SELECT {ANY_LETTERS}value) {rows})"
+    return f"(({_own(scope, value)} IN (SELECT value {rows}) OR {wide}) AND {exact})"
 
 
 def _bounds(value: Element, other: str) -> tuple[str, str]:
-    text = f"{call_of(value)[0]}({other})"
+    text = f"{call_of(value)[0]}({ANY_LETTERS}{other}))"
     return f"ascii_from{CASE}{text})", f"ascii_to{CASE}{text})"
 
 

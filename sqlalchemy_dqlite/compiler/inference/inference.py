@@ -121,6 +121,8 @@ class Inference:
         """Return the kind and the type of an expression. A type of the program's own stays."""
         declared = getattr(element, "type", types.NULLTYPE)
         given = self.kind_of_type(declared), declared
+        if given[0] is OTHER and getattr(declared, "__visit_name__", "") == "INTERVAL":
+            given = UNTYPED, declared  # a sum of PostgreSQL's intervals has lost their variant
         if given[0] is OTHER or isinstance(element, BindParameter):
             return given
 

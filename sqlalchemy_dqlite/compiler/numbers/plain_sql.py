@@ -42,6 +42,7 @@ Key = int | str
 
 #: What a pattern may pass without gaining a letter. A type can have parentheses too.
 _KEEP_LETTERS = {"CAST", "COALESCE", "LOWER", "REPLACE", "TRIM", "UPPER", "VARCHAR"}
+_KEEP_LETTERS |= {"UNICODE_LOWER", "UNICODE_UPPER"}
 _SIGNS = {"add": "+", "sub": "-", "mul": "*"}
 #: Keeps 15 digits, without the errors of a float. `printf()` would take NULL for 0.
 _SHORTENED = "nullif(CAST(printf('%0.15g', ifnull({}, 1e-300)) AS NUMERIC), 1e-300)"

@@ -32,7 +32,7 @@ from ...compiler.schema.indexes import (
     parts_of,
     sql_in_index,
 )
-from ...reflection.indexes import WHOLE_INDEXES, for_text
+from ...reflection.indexes import AS_STORED, for_text
 from ..common.strict_mode import follows_sqlite
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def _register_comparator() -> None:
     @comparators.dispatch_for("autogenerate", priority=DispatchPriority.FIRST)
     def ask_for_whole_indexes(context: AutogenContext, *_: object) -> PriorityDispatchResult:
         if isinstance(context.migration_context.impl, IndexImpl):
-            context.inspector.info_cache[WHOLE_INDEXES] = True
+            context.inspector.info_cache[AS_STORED] = True
         return PriorityDispatchResult.CONTINUE
 
     @comparators.dispatch_for("autogenerate", priority=DispatchPriority.LAST)

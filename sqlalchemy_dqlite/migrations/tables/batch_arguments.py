@@ -16,6 +16,7 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index
 from dqlite_dbapi.sql.identifiers import fold, normalized, unquoted
 
 from ...common import internals
+from ...reflection.indexes import AS_STORED
 from ..common.compile_definitions import compile_index, compile_table
 from ..common.log import log
 from .apply_operations import Change
@@ -162,7 +163,9 @@ def _reflect(
     with warnings.catch_warnings():
         # They are about what reflection loses, which the stored definition keeps.
         warnings.simplefilter("ignore", SAWarning)
-        where = {"schema": batch.schema, "autoload_with": batch.impl.bind}
+        inspector = sa.inspect(batch.impl.bind)
+        inspector.info_cache[AS_STORED] = True
+        where = {"schema": batch.schema, "autoload_with": inspector}
         table = sa.Table(batch.table_name, sa.MetaData(), *args, **where, **options)
     for column in table.columns:
         if isinstance(column.type, sa.types.NullType):  # declared without a type

@@ -50,7 +50,9 @@ def test_ignored_sqlite_type_variant_logs_a_warning(db, use, names, count, caplo
     ],
 )
 def test_only_a_variant_that_matters_is_reported(make_engine, kind, variant, count, caplog):
-    column = sa.Column("a", kind.with_variant(variant, "sqlite"), primary_key=True)
+    column = sa.Column(
+        "a", kind.with_variant(variant, "sqlite"), primary_key=not isinstance(kind, sa.JSON)
+    )
     table = sa.Table("t", sa.MetaData(), column)
     with make_engine().begin() as connection:
         table.create(connection)

@@ -23,11 +23,11 @@ NOT_NATIVE = sa.column("state", sa.Enum("b", "a", native_enum=False))
 FOR_ALL = [
     sa.select(SAMPLE).where(c.id == 1, c.word.in_(["a"]), c.n.between(1, 2)).order_by(c.at.desc()),
     sa.select(c.n + 1, c.n * WEIGHT / 2, c.n % 2, -c.n, cast(c.n, sa.String), func.sum(WEIGHT)),
-    sa.select(c.n / c.id, c.n // 2, func.avg(c.n), func.round(c.n / 3), cast(WEIGHT, sa.Integer)),
+    sa.select(c.n / c.id, c.n // 2, func.avg(c.n), func.round(c.n / 3), cast(c.word, sa.Integer)),
     sa.select(c.price, func.max(c.price), c.price * WEIGHT).order_by(c.price),
     SAMPLE.insert().values(price=1, n=func.coalesce(c.n, 0) * 2),
     sa.select(extract("year", c.at), extract("epoch", c.span), func.date(c.at), func.max(c.at)),
-    sa.select(c.day == date(2024, 3, 1), c.span > timedelta(1), c.at.is_(None), c.at > "2024"),
+    sa.select(c.day == date(2024, 3, 1), c.span > timedelta(1), c.at.is_(None)),
     sa.select(c.at + 3600, c.until - c.at > 60, c.tier == "gold"),
     sa.select(c.id).join(OTHER, OTHER.c.at == c.until).limit(1),
     *(sa.select(e > "a", func.max(e)).order_by(e) for e in (ALPHABETICAL, NOT_NATIVE)),
@@ -36,6 +36,7 @@ FOR_ALL = [
     insert(SAMPLE).values(at=NOON).on_conflict_do_update(["id"], set_={"at": func.now()}),
 ]
 FOR_SQLITE = [
+    sa.select(cast(WEIGHT, sa.Integer), c.at > "2024", c.word.like("a"), func.lower(c.word)),
     sa.select(c.at == NOON, c.at.in_([NOON]), c.at < c.until, c.at < func.now(), c.day - c.day),
     sa.select(c.until - c.at, c.day + 1, func.sum(c.span), extract("week", c.at), c.price % 1),
     sa.select(cast(c.word, sa.Boolean), cast(c.word, sa.JSON), c.doc["on"], func.greatest(1, 2)),

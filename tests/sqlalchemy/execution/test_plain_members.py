@@ -109,6 +109,44 @@ def test_plain_leader_gives_the_same_answers_by_one_request(lead, make_engine, p
 
 
 @pytest.mark.slow
+def test_case_of_ascii_is_right_on_a_plain_leader_and_other_letters_are_refused(lead, db):
+    lead("plain")
+    fill(db)
+    lower, names = func.lower(c.name), select(c.name)
+    with db.connect() as connection:
+        for condition in (
+            lower == "tea",
+            lower.in_(["tea"]),
+            lower.contains("ea"),
+            c.name.like("T_a"),
+        ):
+            assert connection.scalars(names.where(condition)).all() == ["Tea"]
+        assert connection.scalars(select(func.upper(c.name)).where(c.n == 3)).all() == ["TEA"]
+        for query in (
+            names.where(lower == "émile"),
+            names.where(lower.in_(["émile"])),
+            names.order_by(lower),
+        ):
+            with pytest.raises(sa.exc.NotSupportedError, match=r"only A to Z.*ilike=ascii"):
+                connection.execute(query)
+        with pytest.raises(sa.exc.NotSupportedError, match="no time zones"):
+            connection.execute(select(func.timezone("Asia/Tokyo", func.now())))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(sa.schema, "CreateView"), reason="needs SQLAlchemy 2.1")
+def test_view_on_a_plain_leader_is_right_or_refused(lead, db):
+    lead("plain")
+    fill(db)
+    with db.connect() as connection:
+        query = select(c.name).where(c.name.ilike("t_A"), func.lower(c.name) == "tea", c.price < 1)
+        connection.execute(sa.schema.CreateView(query, "v"))
+        assert connection.exec_driver_sql("SELECT * FROM v").all() == [("Tea",)]
+        with pytest.raises(sa.exc.NotSupportedError, match="ilike=ascii"):
+            connection.execute(sa.schema.CreateView(select(c.name.ilike("É%").label("x")), "w"))
+
+
+@pytest.mark.slow
 def test_search_beyond_ascii_fails_on_a_plain_leader_with_the_remedy(lead, db, make_engine):
     lead("plain")
     fill(db)
@@ -119,9 +157,7 @@ def test_search_beyond_ascii_fails_on_a_plain_leader_with_the_remedy(lead, db, m
             (select(c.name).where(c.name.ilike(func.char(201))), None),
             (RISE, [{"like": "tea"}, {"like": "THÉ"}]),
         ):
-            with pytest.raises(
-                sa.exc.NotSupportedError, match=r"ASCII.*plain libdqlite.*ilike=ascii"
-            ):
+            with pytest.raises(sa.exc.NotSupportedError, match=r"ASCII.*unicode_fold.*ilike=ascii"):
                 connection.execute(statement, rows)
         assert connection.scalar(select(func.min(c.price))) == D("0.10")
     with make_engine("&ilike=ascii").connect() as connection:
@@ -166,7 +202,7 @@ class TestOurMember:
             )
             assert ["numeric_" in sql for sql in sent] == [False]
 
-    def test_query_that_a_program_stores_has_no_function_of_ours(self, db):
+    def test_stored_query_has_our_functions_only_in_a_view(self, db):
         def text(statement):
             return statement.compile(db, compile_kwargs={"literal_binds": True})
 
@@ -183,7 +219,7 @@ class TestOurMember:
             schema = connection.exec_driver_sql("SELECT sql FROM sqlite_master ORDER BY rowid")
             file.executescript(";".join(schema.scalars()))
             file.execute("INSERT INTO goods (name, price) VALUES ('TEA', 0.1)")
-            assert file.execute("SELECT * FROM v").fetchall() == [(1.44, 0.48)]
+            assert file.execute("SELECT price FROM goods").fetchall() == [(0.48,)]
 
     def test_copy_of_a_query_is_made_with_our_functions(self, db):
         fill(db)

@@ -169,7 +169,7 @@ def test_strict_and_without_rowid_options_are_reflected(db):
 def test_autoloaded_table_has_its_computed_columns_and_checks(db, checked):
     table = sa.Table("checked", sa.MetaData(), autoload_with=db)
     assert table.c.total.computed is not None
-    assert {check.name for check in table.constraints if check.name} == {"ck_order"}
+    assert {check.name for check in table.constraints if check.name} == {"ck_order", "checked_pkey"}
     with db.connect() as connection:
         connection.execute(table.insert(), {"low": 1, "high": 2})
         assert connection.execute(sa.select(table.c.total, table.c.twice)).one() == (3, 2)
@@ -215,7 +215,7 @@ def test_inline_foreign_key_and_unique_constraints_are_reflected(db):
     assert (key["name"], key["referred_columns"]) == ("fk", ["id"])
     assert key["options"] == {"ondelete": "SET NULL", "deferrable": True, "initially": "DEFERRED"}
     unique = {key["name"]: key["column_names"] for key in found.get_unique_constraints("t")}
-    assert unique == {None: ["mail"], "uq": ["n"]}
+    assert unique == {"t_mail_key": ["mail"], "uq": ["n"]}
 
 
 def test_two_inline_keys_to_one_parent_keep_their_own_options(db):

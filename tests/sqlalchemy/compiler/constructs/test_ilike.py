@@ -100,8 +100,6 @@ def test_only_ilike_in_statements_changes(name):
     table = sa.Table("t", sa.MetaData(), column := sa.Column("a", sa.Text))
     table.append_constraint(sa.CheckConstraint(column.ilike("a%")))
     ddl = [CreateTable(table), CreateIndex(sa.Index("i", column, sqlite_where=column.ilike("a")))]
-    if hasattr(sa.schema, "CreateView"):  # SQLAlchemy 2.1
-        ddl.append(sa.schema.CreateView(query, "v"))
     texts = [str(each.compile(dialect=dialect)) for each in ddl]
     texts.append(
         MigrationContext.configure(dialect=dialect).impl.render_ddl_sql_expr(NAME.ilike("a"))

@@ -63,7 +63,11 @@ def test_partial_index_with_like_is_searched_and_changes_no_answer(connection, p
 def test_login_by_lower_searches_its_index(connection, plan, name):
     t = filled(connection, NAMES, index=lambda s: sa.Index("by_name", func.lower(s)))
     lower = func.lower(t.c.s)
-    for condition in lower == name, lower == func.lower(name.upper()), lower.in_([name, "x"]):
+    for condition in (
+        lower == name,
+        lower == func.lower(name.upper()),
+        lower.in_([name, *"x" * 20_000]),
+    ):
         assert found(connection, t, condition) == [x for x in NAMES if x and x.lower() == name]
         assert "SEARCH t USING INDEX by_name" in plan(t.select().where(condition))
 

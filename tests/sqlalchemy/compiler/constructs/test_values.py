@@ -118,7 +118,7 @@ def test_literal_key_of_a_document_searches_its_index(sample, plan):
         (extract("timezone", c.at), "use one of year"),
         (extract("dow", c.span), "use one of epoch"),
         (func.date_trunc(c.word, c.at), "must be a text"),
-        (func.date_trunc("day", c.at, "UTC"), "no time zone"),
+        (func.date_trunc("day", c.span, "UTC"), "needs a DateTime"),
         (func.abs(c.until - c.at) < timedelta(1), "compare two intervals"),
         (c.day + func.round(c.n), "give it a type"),
         (cast(c.n, sa.Interval), "as a timedelta"),

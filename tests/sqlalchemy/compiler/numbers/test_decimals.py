@@ -208,7 +208,7 @@ def test_sql_default_is_rounded(connection):
         ({"price": c.n * 10**6}, "too large"),
         ({"price": D("NaN")}, "cannot hold NaN"),
         ({"long": D("1234567890123456.78")}, r"more digits than t\.long can keep.*round it"),
-        ({"plain": D(1) / 3}, "more digits"),
+        ({"plain": D("0.12345678901234567891")}, "more digits"),
         ({"long": c.paid + 1234567890123456}, "more digits"),
         ({"long": func.greatest(c.paid + 1234567890123456, 0)}, "more digits"),
         ({"long": select(func.max(OTHER.c.paid + 10**17)).scalar_subquery()}, "more digits"),
@@ -403,7 +403,7 @@ def test_types_keep_their_declared_names_and_own_conversions(connection):
 
 
 @pytest.mark.oldest
-def test_script_has_rounded_values_and_no_function_in_a_view(db):
+def test_script_has_rounded_values_and_the_functions_for_a_view(db):
     output = io.StringIO()
     options = {"as_sql": True, "output_buffer": output, "literal_binds": True}
     op = Operations(MigrationContext.configure(dialect=db.dialect, opts=options))
@@ -412,11 +412,9 @@ def test_script_has_rounded_values_and_no_function_in_a_view(db):
     query = select(c.price * 2).compile(db, compile_kwargs={"literal_binds": True})
     op.execute(f"CREATE VIEW v AS {query}")
     script = output.getvalue()
-    assert ("VALUES (1, 0.48)" in script, "paid=0.47" in script, "numeric_" in script) == (
-        True,
-        True,
-        False,
-    )
+    assert "VALUES (1, 0.48)" in script
+    assert "paid=0.47" in script
+    assert script.count("numeric_") == script.count("dqlite_view_numeric_") > 0
 
 
 @pytest.mark.oldest

@@ -24,9 +24,8 @@ def unique(**options):
 
 #: What the error names, and what makes the parts and keywords of a table with the column `a`.
 REFUSED = [
-    ("postgresql_where", lambda: ([unique(postgresql_where=POSITIVE)], {})),
-    ("postgresql_where", lambda: ([unique(postgresql_where="a IS NOT NULL OR a > 0")], {})),
     ("mssql_where", lambda: ([unique(mssql_where=POSITIVE)], {})),
+    ("mssql_where", lambda: ([unique(mssql_where="a IS NOT NULL OR a > 0")], {})),
     ("nulls_not_distinct", lambda: ([unique(postgresql_nulls_not_distinct=True)], {})),
     (
         "nulls_not_distinct",
@@ -46,6 +45,7 @@ REFUSED = [
     ("Identity", lambda: ([key(sa.Identity(maxvalue=99, cycle=True))], {})),
 ]
 ACCEPTED = [
+    lambda: ([unique(postgresql_where=POSITIVE)], {}),
     lambda: ([unique(postgresql_where=POSITIVE, dqlite_where=POSITIVE)], {}),
     lambda: ([unique(postgresql_where=POSITIVE, sqlite_where=POSITIVE)], {}),
     lambda: ([unique(postgresql_where=POSITIVE).ddl_if(dialect="postgresql")], {}),
@@ -122,7 +122,7 @@ def test_a_sequence_of_two_tables_is_refused(db):
 @pytest.mark.parametrize(
     "change",
     [
-        lambda b: b.create_index("ix", ["a"], unique=True, postgresql_where=POSITIVE),
+        lambda b: b.create_index("ix", ["a"], unique=True, mssql_where=POSITIVE),
         lambda b: b.create_index("ix", ["a"], mysql_prefix="UNIQUE"),
         lambda b: b.create_unique_constraint("uq", ["a"], postgresql_nulls_not_distinct=True),
         lambda b: b.add_column(sa.Column("n", sa.Integer, sa.Sequence("s"))),
@@ -152,10 +152,10 @@ def test_revisions_for_sqlite_and_lax_ones_get_a_warning(make_engine, option, ca
     with make_engine(option).begin() as connection:
         op = Operations(MigrationContext.configure(connection))
         op.create_table("t", key(sa.Identity(start=1000)), sa.Column("a", sa.Integer))
-        op.create_index("ix", "t", ["a"], unique=True, postgresql_where=POSITIVE)
+        op.create_index("ix", "t", ["a"], unique=True, mssql_where=POSITIVE)
     assert [message.partition(" has no effect: ")[0] for message in caplog.messages] == [
         "the Identity of Column id",
-        "postgresql_where of Index ix",
+        "mssql_where of Index ix",
     ]
 
 

@@ -43,7 +43,7 @@ HISTORIES = {
     "block with delete": ("dqlite", "", [block(REBUILD + DELETE)], 1),
     "block with replace": ("dqlite", "", [block(REPLACE)], 2),
     "block with drop": ("dqlite", "", [block('op.drop_table("customer")')], 2),
-    "on; block with replace": ("dqlite", "", [ON + block(REPLACE)], 1),
+    "on; block with replace": ("dqlite", "", [ON + block(REPLACE)], 2),
     "off; block": ("dqlite", "", [OFF + block(REFILL)], 2),
     "off earlier; block": ("dqlite", "", [OFF, block(REFILL)], 2),
     "true": ("dqlite", "?foreign_keys=true", [block(REPLACE)], 1),
@@ -73,7 +73,7 @@ def test_both_leave_the_same_children(single, database, tmp_path, history, style
     script = migrations.output.getvalue()
 
     for name in database, f"{database}_script":
-        with closing(dqlite_dbapi.connect(address, name)) as connection:
+        with closing(dqlite_dbapi.connect(f"dqlite://{address}/{name}{options}")) as connection:
             connection.executescript(TABLES)
             with suppress(dqlite_dbapi.IntegrityError, sa.exc.IntegrityError):
                 if name == database:

@@ -237,7 +237,7 @@ def test_keys_stay_unnamed_until_a_convention_names_them(site):
         " FOREIGN KEY (a) REFERENCES p (id), CONSTRAINT uq UNIQUE (a))"
     )
     site.batch(lambda batch: batch.drop_constraint("uq"))
-    assert [key["name"] for key in sa.inspect(site.engine).get_foreign_keys("t")] == [None]
+    assert "CONSTRAINT" not in site.rows("SELECT sql FROM sqlite_master WHERE name = 't'")[0][0]
     site.batch(
         lambda batch: batch.alter_column("a", new_column_name="z"),
         naming_convention={"fk": "%(column_0_name)s_to_%(referred_table_name)s"},
