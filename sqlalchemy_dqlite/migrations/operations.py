@@ -17,10 +17,12 @@ from ..compiler.schema.ignored_options import check_options
 from ..execution.plain_members import for_schema
 from ..execution.steps.values import refuse_unfit_literals
 from .autogenerate.tables import AutogenerateImpl
-from .common.catalog import Verbatim
+from .common.catalog import Catalog, Verbatim
+from .common.compile_definitions import compile_table
 from .common.log import log
 from .common.strict_mode import follows_sqlite
 from .dependents.recreated_objects import offline_drop
+from .keys.uuid_keys import check_uuid_keys
 from .tables.alembic_side_effects import is_stray_index
 from .tables.batch import Batch, BatchHost
 from .tables.column_resolution import Operation
@@ -61,8 +63,11 @@ class SchemaImpl(AutogenerateImpl, BatchHost):
         return super().render_ddl_sql_expr(expr, is_server_default, **kw)
 
     def create_table(self, table: Table, **kw: Any) -> None:
-        """Create a table, and check its keywords for other databases."""
+        """Create a table, and check its foreign keys, and its keywords for other databases."""
         check_options(self.dialect, table, in_revision=True)
+        if table.foreign_keys and not self.as_sql and not table.schema:
+            catalog = Catalog(self.connection, self._exec, None)
+            check_uuid_keys(self.dialect, catalog, compile_table(self, table)[0])
         super().create_table(table, **kw)
 
     def add_column(self, table_name: str, column: Column[Any], **kw: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
@@ -45,15 +46,23 @@ class JsonArray(types.ARRAY[Any]):
         return lambda items: literal(serialize(items))
 
     def result_processor(self, dialect: Dialect, coltype: object) -> Processor:
-        """Return the function that parses a stored list."""
+        """Return the function that parses a stored list; it raises `DataError` for others."""
         read, kind = _reading(self.item_type, dialect, coltype), tuple if self.as_tuple else list
 
         def process(text: str | None) -> Any:
-            if text is None:
+            if text in (None, "null"):  # as a reflected table writes None
                 return None
-            return self._apply_item_processor(json.loads(text), read, self.dimensions, kind)
+            return self._apply_item_processor(_parsed(text), read, self.dimensions, kind)
 
         return process
+
+
+def _parsed(text: Any) -> list[Any]:
+    with suppress(ValueError, TypeError):
+        if isinstance(items := json.loads("[]" if text == "{}" else text), list):
+            return items
+    hint = """in typed SQL, write it as JSON, like '["a","b"]'"""
+    raise DataError(f"cannot read {text!r:.80} as an ARRAY", hint=hint)
 
 
 def _storing(type_: types.TypeEngine[Any], dialect: Dialect) -> Processor:

@@ -6,9 +6,10 @@ import re
 from collections import ChainMap
 from collections.abc import Callable
 from decimal import Decimal
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import types
+from sqlalchemy import make_url, types
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.dialects.sqlite.json import JSONIndexType, JSONPathType
@@ -79,13 +80,19 @@ def stored_type(type_: types.TypeEngine[Any], dialect: Dialect) -> types.TypeEng
     return impl
 
 
+@cache
+def _postgresql() -> Dialect:
+    return make_url("postgresql://").get_dialect()()
+
+
 def name_on_postgresql(type_: types.TypeEngine[Any]) -> str | None:
     """Return a name such as JSONB, if the model chooses one of its own types for PostgreSQL."""
     while True:
         type_ = internals.variants_of(type_).get("postgresql", type_)
         if not isinstance(type_, types.TypeDecorator):
             break
-        type_ = type_.impl_instance
+        is_json = isinstance(type_.impl_instance, types.JSON)
+        type_ = type_.load_dialect_impl(_postgresql()) if is_json else type_.impl_instance
     modules = (each.__module__ for each in type(type_).__mro__)
     is_theirs = any(each.startswith("sqlalchemy.dialects.postgresql") for each in modules)
     return getattr(type_, "__visit_name__", None) if is_theirs else None

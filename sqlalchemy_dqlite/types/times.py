@@ -127,7 +127,7 @@ def parse_time(text: str, type_: Any) -> datetime | time:
     """
     is_clock = isinstance(type_, types.Time)
     try:
-        value = (time if is_clock else datetime).fromisoformat(text.strip())
+        value = (time if is_clock else datetime).fromisoformat(text.strip().replace(" UTC", "Z"))
     except ValueError:
         example = "09:30:00" if is_clock else "2026-01-31 or 2026-01-31T09:30:00+02:00"
         raise DataError(

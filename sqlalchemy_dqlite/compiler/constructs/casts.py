@@ -51,7 +51,8 @@ def conversion(scope: Scope, cast: Cast[Any]) -> Conversion | None:
         return None if is_kept else partial(_to_time, kind=kind)
     if scope.is_like_file:
         return None
-    if kind is INTEGER and can_round(scope, cast.clause):
+    is_given = isinstance(cast.clause, BindParameter) and not scope.is_in_schema  # maybe a float
+    if kind is INTEGER and (is_given or can_round(scope, cast.clause)):
         return lambda scope, value: f"CAST({to_integer(scope, value)} AS INTEGER)"
     return _between_encodings(scope, cast)
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from enum import IntEnum, auto
 from typing import NamedTuple
 
-from sqlalchemy import BindParameter, Cast, ScalarSelect, Tuple
+from sqlalchemy import BindParameter, Boolean, Cast, ScalarSelect, Tuple
 from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import operators
 
@@ -66,7 +66,7 @@ def comparison(scope: Scope, binary: Element) -> str | None:
         return _compare_rows(scope, left.clauses, sign, right.clauses)
     found = _compare(scope, left, sign, right)
     if found is None:
-        _refuse_text_beside_number(scope, left, sign, right)
+        refuse_text_beside_number(scope, left, sign, right)
         text = documents.equality(scope, left, sign, right)
         return text or uuids.equality(scope, left, sign, right)
     if sign in ("<", ">", "!=") and (plain := _implied(scope, left, sign, right)):
@@ -95,7 +95,7 @@ def _implied(scope: Scope, left: Element, sign: str, right: Element) -> _Compari
 def between(scope: Scope, binary: Element) -> str | None:
     """Compile BETWEEN and NOT BETWEEN."""
     value, low, high = map(bare, (binary.left, *binary.right.clauses))
-    _refuse_text_beside_number(scope, value, ">=", low)
+    refuse_text_beside_number(scope, value, ">=", low)
     above, below = _compare(scope, value, ">=", low), _compare(scope, value, "<=", high)
     if not (above or below):
         return None
@@ -114,6 +114,7 @@ def membership(scope: Scope, binary: Element) -> str | None:
     value, items = bare(binary.left), bare(binary.right)
     kinds = {scope.kind(value), scope.kind(items)}
     sign = "IN" if binary.operator is operators.in_op else "NOT IN"
+    refuse_text_beside_number(scope, value, sign, items)
     if _compares_decimals(scope, value):
         return decimal_comparisons.membership(scope, value, sign, items)
     if scope.is_like_file or kinds not in _SPELLED:
@@ -171,13 +172,14 @@ def _refuse_length_beside_number(scope: Scope, *sides: Element) -> None:
         )
 
 
-def _refuse_text_beside_number(scope: Scope, left: Element, sign: str, right: Element) -> None:
-    """Raise `CompileError` for `item.astext > 9`, which is false for 10."""
-    is_text = sign in MIRRORED and any(map(documents.is_astext, (left, right)))
-    if is_text and not scope.is_like_file and NUMBERS & {scope.kind(left), scope.kind(right)}:
+def refuse_text_beside_number(scope: Scope, left: Element, sign: str, right: Element) -> None:
+    """Raise `CompileError` for `item.astext > 9`, which is false for 10, or for `!= True`."""
+    if scope.is_like_file or not any(map(documents.is_astext, (left, right))):
+        return
+    if any(scope.kind(x) in NUMBERS or isinstance(x.type, Boolean) for x in (left, right)):
         raise CompileError(
-            f"cannot compare the text of astext with a number by {sign}: use"
-            ' column["key"].as_integer() or as_float()'
+            f"cannot compare the text of astext with a number or a Boolean by {sign}: use"
+            ' column["key"].as_integer(), as_float() or as_boolean()'
         )
 
 

@@ -1,10 +1,17 @@
-"""Reads the items of JSON documents, and compares JSONB, as PostgreSQL does."""
+"""Reads the items of JSON documents, and compares JSONB and ARRAY, as PostgreSQL does."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import BinaryExpression, BindParameter, ScalarSelect, types
+from sqlalchemy import (
+    BinaryExpression,
+    BindParameter,
+    ColumnClause,
+    ScalarSelect,
+    TextClause,
+    types,
+)
 
 from ..inference.elements import Element, bare, origins_of
 from ..inference.kinds import AS_TEXT
@@ -12,11 +19,16 @@ from ..inference.scope import Scope
 from ..schema.indexes import expressions_of
 from ..times import spellings
 from .casts import to_boolean
-from .encodings import JSON, JSON_ITEM, JSONB, JSONB_ITEM, encoding_of, is_postgresql_operator
+from .encodings import DOCUMENTS, JSONB, JSONB_ITEM, encoding_of, is_postgresql_operator
 
 _SCALARS = (types.String, types.Boolean, types.Integer, types.Numeric, types.Float)
-#: What tells a value in a document from all others. `true` must equal neither 1 nor "true".
-_NODE = "fullkey, iif(type IN ('integer', 'real', 'text'), atom, CAST(type AS BLOB))"
+_LISTS = (BindParameter, ColumnClause, ScalarSelect, TextClause)
+#: Tells a value in a document from all others: 1 equals 1.0, but neither `true` nor "1".
+_VALUE = (
+    "CASE WHEN type = 'text' THEN quote(hex(atom)) WHEN type NOT IN ('integer', 'real') THEN type"
+    " WHEN type != typeof(atom) THEN dqlite_json -> fullkey"  # it has more than 64 bits
+    " WHEN atom = CAST(atom AS INTEGER) THEN CAST(atom AS INTEGER) ELSE quote(atom) END"
+)
 
 
 def item(scope: Scope, lookup: BinaryExpression[Any]) -> str | None:
@@ -53,56 +65,63 @@ def is_astext(element: Element) -> bool:
 def item_as_text(scope: Scope, lookup: Element) -> str:
     """Compile `astext` and `as_string()`. SQLite gives a number for a number, and 1 for `true`."""
     arguments = _arguments(scope, lookup)
+    if scope.options.get("plain_item") is lookup:  # in a cast to a number
+        return f"JSON_EXTRACT({arguments})"
     words = "WHEN 'true' THEN 'true' WHEN 'false' THEN 'false'"
     return f"CAST(CASE json_type({arguments}) {words} ELSE JSON_EXTRACT({arguments}) END AS TEXT)"
 
 
 def _arguments(scope: Scope, lookup: Element) -> str:
     # In `document["a"]["b"]`, SQLite reads the first item well enough: a Boolean has no items.
-    return f"{scope.sql(lookup.left, plain_item=bare(lookup.left))}, {scope.sql(lookup.right)}"
+    document, key = scope.sql(lookup.left, plain_item=bare(lookup.left)), scope.sql(lookup.right)
+    is_path = isinstance(lookup.right.type, types.JSON.JSONElementType)  # else SQL computes it
+    return f"{document}, {key}" if is_path else f"({document}) -> ({key}), '$'"
 
 
 def equality(scope: Scope, left: Element, sign: str, right: Element) -> str | None:
-    """Compile `=`, `!=`, IS and IS NOT of JSONB, for which the order of keys does not count."""
-    if not _are_jsonb(scope, left, right):
+    """Compile `=`, `!=`, IS and IS NOT of JSONB or ARRAY, whose spelling does not count."""
+    if not (form := _form_of(scope, left, right)):
         return None
-    document = scope.operand(left)
-    return f"{document} {sign} {_spelled_like(document, scope.operand(right))}"
+    first, second = (_meaning(form.format(scope.sql(each))) for each in (left, right))
+    return f"{first} {sign} {second}"
 
 
 def membership(scope: Scope, value: Element, sign: str, items: Element) -> str | None:
-    """Compile IN and NOT IN of JSONB, with a list or a subquery."""
-    if not _are_jsonb(scope, value, items):
+    """Compile IN and NOT IN of JSONB or ARRAY, with a list or a subquery."""
+    if not (form := _form_of(scope, value, items)):
         return None
     if isinstance(items, ScalarSelect):
         rows = f"(SELECT NULL AS column1 WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)})"  # noqa: S608
     else:
         rows = spellings.rows_of_list(scope, items)
-    document = scope.operand(value)
+    found, each = (_meaning(form.format(x)) for x in (scope.sql(value), "dqlite_items.column1"))
     return (
-        f"{document} {sign} (SELECT {_spelled_like(document, 'dqlite_items.column1')}"  # noqa: S608
-        f" FROM {rows} AS dqlite_items WHERE dqlite_items.column1 IS NOT {spellings.NO_ROW})"
+        f"{found} {sign} (SELECT {each} FROM {rows} AS dqlite_items"  # noqa: S608
+        f" WHERE dqlite_items.column1 IS NOT {spellings.NO_ROW})"
     )
 
 
-def _are_jsonb(scope: Scope, *sides: Element) -> bool:
+def _form_of(scope: Scope, *sides: Element) -> str | None:
+    """Return what makes JSON of each side, if they are compared by their meaning."""
     if scope.is_like_file or scope.is_in_schema:  # a schema takes no subquery
-        return False
-    if not isinstance(scope.inference.plain_type(sides[0].type), types.JSON):
-        return False
+        return None
+    type_ = scope.inference.plain_type(sides[0].type)
+    if isinstance(type_, types.ARRAY) and isinstance(sides[1], _LISTS):
+        return "coalesce(nullif({0}, '{{}}'), '[]' || substr({0}, 1, 0))"  # '{}' is PostgreSQL's
+    if not isinstance(type_, types.JSON):
+        return None
     found = [encoding_of(scope, each) for each in sides]
-    are_documents = all(each in (JSON, JSON_ITEM, JSONB, JSONB_ITEM) for each in found)
-    return are_documents and (JSONB in found or JSONB_ITEM in found)
+    are_documents = all(each in DOCUMENTS for each in found)
+    return "{}" if are_documents and (JSONB in found or JSONB_ITEM in found) else None
 
 
-def _spelled_like(document: str, other: str) -> str:
-    """Return `other`, or `document` if that has the same values. Stored texts stay as they are."""
-    lacks = (
-        f"EXISTS (SELECT 1 FROM json_tree({first}) WHERE ({_NODE})"  # noqa: S608
-        f" NOT IN (SELECT {_NODE} FROM json_tree({second})))"
-        for first, second in ((document, other), (other, document))
+def _meaning(document: str) -> str:
+    """Return a text that is the same for all spellings of a document."""
+    nodes = f"SELECT fullkey || ' ' || {_VALUE} AS node FROM json_tree(dqlite_json) ORDER BY 1"  # noqa: S608
+    return (
+        f"(SELECT iif(json_valid(dqlite_json), (SELECT group_concat(node) FROM ({nodes})),"  # noqa: S608
+        f" dqlite_json) FROM (SELECT {document} AS dqlite_json))"
     )
-    return f"iif({' OR '.join(lacks)}, {other}, {document})"
 
 
 def _is_translated(scope: Scope, lookup: BinaryExpression[Any]) -> bool:

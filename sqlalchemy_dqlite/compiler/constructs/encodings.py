@@ -14,7 +14,7 @@ from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import operators
 
 from ...types.colspecs import BINARY, name_on_postgresql
-from ..inference.elements import Element, alternatives_of, origins_of, sort_value
+from ..inference.elements import Element, alternatives_of, call_of, origins_of, sort_value
 from ..inference.kinds import TIMES, is_ordinary
 from ..inference.scope import Scope
 
@@ -43,14 +43,15 @@ _OF_ITEM = _OF_JSON | {"add", "mul", "truediv", "neg"}
 _OF_TEXT = _EQUAL | _EQUAL_AS_STORED | _SORT | _MATCH | {"concat", "||"}
 _FOR_JSON = (
     'compare and sort an item by its accessor, such as column["key"].as_integer() or as_string().'
-    " Change a document with func.json_set(), json_insert() or json_remove(), and search it with"
-    " func.json_each()"
+    ' Set a key by func.json_set(column, "$.key", func.json(literal(value, JSON))), remove one by'
+    ' func.json_remove(column, "$.key"), and search with func.json_each()'
 )
 
 JSON = Encoding("JSON", _OF_JSON | _EQUAL_AS_STORED | {"order_by"}, _FOR_JSON)
 JSON_ITEM = Encoding("an item of JSON", _OF_ITEM | _EQUAL_AS_STORED, _FOR_JSON)
 JSONB = Encoding("JSONB", _OF_JSON, _FOR_JSON)
 JSONB_ITEM = Encoding("an item of JSONB", _OF_ITEM, _FOR_JSON)
+DOCUMENTS = (JSON, JSON_ITEM, JSONB, JSONB_ITEM)
 LIST = Encoding(
     "ARRAY or HSTORE",
     _EQUAL | _EQUAL_AS_STORED | _MATCH | {"->", "->>"},
@@ -77,6 +78,7 @@ FOR_ALL = {
     operators.function_as_comparison_op,
 }
 _LOOKUPS = (operators.json_getitem_op, operators.json_path_getitem_op)
+_CHANGES = {"json_insert", "json_patch", "json_remove", "json_replace", "json_set"}
 _SIGNS = {
     "add": "+", "sub": "-", "neg": "-", "mul": "*", "truediv": "/", "floordiv": "//", "mod": "%",
     "lt": "<", "le": "<=", "gt": ">", "ge": ">=", "getitem": "[]",
@@ -103,6 +105,12 @@ def check_sort(scope: Scope, keys: Sequence[Element]) -> None:
     """Raise `CompileError` for a key of ORDER BY whose stored text has another order."""
     for key in keys:
         _require(encoding_of(scope, sort_value(scope.compiler, key)[0]), "order_by")
+
+
+def check_extreme(scope: Scope, values: Sequence[Element]) -> None:
+    """Raise `CompileError` for `min()` or `max()` of lists, which would compare their texts."""
+    if any(encoding_of(scope, each) is LIST for each in values):
+        _require(LIST, "min() or max")
 
 
 def _require(encoding: Encoding | None, name: str) -> None:
@@ -134,6 +142,11 @@ def _of_source(scope: Scope, source: Element) -> Encoding | None:
         if not isinstance(scope.inference.plain_type(source.type), types.JSON):
             return None  # it has an accessor
         return JSONB_ITEM if encoding_of(scope, source.left) in (JSONB, JSONB_ITEM) else JSON_ITEM
+    if isinstance(source, BinaryExpression) and getattr(source.operator, "opstring", "") == "->":
+        return JSON_ITEM if encoding_of(scope, source.left) in DOCUMENTS else None
+    name, arguments = call_of(source)
+    if name in _CHANGES and arguments:
+        return encoding_of(scope, arguments[0])
     if isinstance(source, ColumnClause | BindParameter | Cast | TypeCoerce):
         return _of_type(scope, source.type)
     return next(filter(None, (encoding_of(scope, each) for each in alternatives_of(source))), None)

@@ -14,7 +14,7 @@ from ..inference.scope import Scope
 from ..numbers import decimals
 from ..times import formats, time_fields
 from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers, timezone
-from . import enums, letters, unsupported
+from . import encodings, enums, letters, unsupported
 
 #: The functions that SQLite lacks, and this module supplies.
 SUPPLIED = {"date_trunc", "make_interval", "timezone", "to_char", *EXTREMES, *BOOLEAN_AGGREGATES}
@@ -43,8 +43,10 @@ def call(scope: Scope, element: Element) -> str | None:
         return _RANDOM
     if name in ("sum", "avg", "make_interval"):
         return computation(scope, element)
-    if name in ("min", "max") and (found := enums.extreme(scope, element)):
-        return found
+    if name in ("min", "max"):
+        encodings.check_extreme(scope, arguments)
+        if found := enums.extreme(scope, element):
+            return found
     if name in NUMERIC_FUNCTIONS:
         keep_numbers(scope, arguments, needs_number=True)
     else:

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from sqlalchemy import BindParameter, types
 from sqlalchemy.sql import operators
 
+from dqlite_dbapi import DataError
+
 from ...common import internals
 from ..inference.elements import Element, bare, is_untyped_sql, typed_text
 from ..inference.scope import Scope
@@ -42,10 +44,13 @@ class _Glob(types.TypeDecorator[str]):
         self._steps = _steps(escape)
 
     def process_bind_param(self, value: object, dialect: object) -> str | None:
-        """Return the whole pattern."""
+        """Return the whole pattern; raises `DataError` for one that ends with its escape."""
         if value is None:
             return None
         pattern = self.form.format(value)
+        if self.escape and pattern.replace(self.escape * 2, "").endswith(self.escape):
+            hint = "double it, or pass autoescape=True"
+            raise DataError(f"the pattern {pattern!r:.80} ends with its escape", hint=hint)
         for old, new in self._steps:
             pattern = pattern.replace(old, new)
         return pattern
@@ -84,6 +89,7 @@ def like(scope: Scope, binary: Element, negation: str) -> str | None:
         pattern = scope.sql(binary.right)
         for old, new in _steps(escape):
             pattern = f"replace({pattern}, {scope.literal(old)}, {scope.literal(new)})"
+    value = letters.beside(scope, value, binary.right)
     if letters.is_searched(scope, value):
         return letters.search(scope, value, f"{negation}GLOB", pattern)
 

@@ -6,7 +6,7 @@ import re
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import BindParameter, type_coerce, types
+from sqlalchemy import BindParameter, Tuple, type_coerce, types
 from sqlalchemy.sql import operators
 
 from ...common import internals
@@ -54,6 +54,9 @@ def with_times(scope: Scope, binary: Element) -> Element:
         bounds = (_as_time(scope, low, left, 0), _as_time(scope, high, left, -1))
         is_same = bounds[0] is low and bounds[1] is high
         right = right if is_same else internals.changed(right, clauses=bounds)
+    elif isinstance(left, Tuple) and isinstance(right, Tuple) and len(left) == len(right):
+        pairs = zip(right.clauses, left.clauses, strict=True)
+        right = internals.changed(right, clauses=[_as_time(scope, *pair, None) for pair in pairs])
     else:
         right = _as_time(scope, right, left, shift)
         left = _as_time(scope, left, binary.right, None if shift is None else _MIRRORED[shift])

@@ -1,4 +1,4 @@
-"""Refuses typed SQL in which SQLite would take a time for its year."""
+"""Refuses typed SQL in which SQLite would take a time for its year, or a document for a text."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from sqlalchemy import TextClause
 from sqlalchemy.exc import CompileError
+from sqlalchemy.sql.operators import custom_op
 
 from dqlite_dbapi.sql import single_tokens
 
@@ -14,9 +15,11 @@ from ...common import internals
 from ..inference.elements import Element
 from ..inference.kinds import TIMES, UNTYPED
 from ..inference.scope import Scope
+from .encodings import DOCUMENTS, check, encoding_of
 
 _SIGN_BEFORE = re.compile(r"(?:\+|(?<!-)-)\s*\Z")
 _SIGN_AFTER = re.compile(r"\s*(?:\+|-(?![->]))")
+_CHANGE_AFTER = re.compile(r"\s*(\|\||-(?![->]))")
 _PARAMETER = re.compile(r"(?<![:\w\\]):(\w+)(?!:)")
 _CAST_TO_TIME = re.compile(r"AS\s+(DATE|DATETIME|TIME|TIMETZ|TIMESTAMP|TIMESTAMPTZ)\b", re.I)
 
@@ -43,11 +46,13 @@ def check_text(scope: Scope, text: TextClause) -> Iterator[str]:
 
 
 def check_template(scope: Scope, parts: Sequence[Element]) -> None:
-    """Raise `CompileError` for a time beside `+` or `-` in a `tstring()`."""
+    """Raise `CompileError` for a sum of times in a `tstring()`, or a change of a document."""
     texts = ["", *(getattr(part, "text", "") for part in parts), ""]
     for part, before, after in zip(parts, texts, texts[2:], strict=False):
         if _is_in_sum(before, after) and scope.kind(part) in TIMES:
             raise sum_refusal(f"a value of the type {part.type!r}")
+        if (change := _CHANGE_AFTER.match(after)) and encoding_of(scope, part) in DOCUMENTS:
+            check(scope, custom_op(change[1]), (part,))
 
 
 def _is_in_sum(before: str, after: str) -> bool:

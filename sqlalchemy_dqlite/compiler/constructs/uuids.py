@@ -6,7 +6,9 @@ lack that, so a value is looked for in small letters, in capitals, and as it is 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from sqlalchemy import BindParameter, ColumnClause, String, TableClause, Uuid
 
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 COLLATION = "COLLATE /* UUID */ NOCASE"
 MARKED_IN = " IN /* UUID */ ("
 _DIGITS = 32
+_SAMPLE = UUID(int=2**128 - 1)
 _SPELLINGS = ("{}", "lower({})", "upper({})")
 
 
@@ -61,6 +64,10 @@ def _has_other_form(dialect: Any, type_: Any) -> bool:
     """Whether a type certainly stores a UUID otherwise. A reflected `Uuid` is a CHAR(32)."""
     stored = stored_type(type_, dialect)
     if isinstance(stored, String):
+        store = type_.dialect_impl(dialect).bind_processor(dialect)
+        with suppress(Exception):  # a program's own type may take no UUID
+            if store and store(_SAMPLE) == _SAMPLE.hex:
+                return False
         return stored.length != _DIGITS
     return isinstance(stored, BINARY)
 

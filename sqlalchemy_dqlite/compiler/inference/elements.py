@@ -42,9 +42,10 @@ MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _RETURN_ANY_ARGUMENT = {"coalesce", "ifnull", "greatest", "least", "max", "min"}
 _RETURN_FIRST_ARGUMENT = {"lag", "lead", "first_value", "last_value", "nth_value", "nullif"}
 _WRAPPERS = (Grouping, Label)
-_INTERVAL = re.compile(r"\s*interval\s*'((?:\s*[-+]?\d+ *[a-z]+)+)\s*'\s*", re.IGNORECASE)
+_INTERVAL = re.compile(r"\s*interval\s*'((?:\s*(?:[-+] *)?\d+ *[a-z]+)+)\s*'\s*", re.IGNORECASE)
 #: The arguments of `make_interval`.
 _UNITS = ("year", "month", "week", "day", "hour", "minute", "second")
+_SHORT_UNITS = {"mon": "month", "min": "minute", "sec": "second"}
 _DIRECTIONS = (
     operators.asc_op,
     operators.desc_op,
@@ -89,7 +90,9 @@ def interval_parts(element: Element) -> list[tuple[Element, str]]:
     if name == "make_interval":
         return list(zip(arguments, _UNITS, strict=False))
     found = _INTERVAL.fullmatch(typed_text(element))
-    pairs = re.findall(r"([-+]?\d+) *([a-z]+?)s?\b", found[1].lower()) if found else []
+    text = "".join(found[1].lower().split()) if found else ""
+    words = re.findall(r"([-+]?\d+)([a-z]+?)s?(?![a-z])", text)
+    pairs = [(number, _SHORT_UNITS.get(unit, unit)) for number, unit in words]
     are_known = all(unit in _UNITS for _, unit in pairs)
     return [(TextClause(number), unit) for number, unit in pairs if are_known]
 

@@ -60,7 +60,7 @@ _BASES: dict[Kind, type | tuple[type, ...]] = {
 _FORMATS = {
     internals.storage_format(each) for each in (sqlite.DATETIME, sqlite.DATE, sqlite.TIME, object)
 }
-_GIVE_FLOATS = {"exp", "ln", "log", "log10", "pow", "power", "random", "sqrt"}
+_GIVE_FLOATS = {"exp", "ln", "log", "log10", "pi", "pow", "power", "random", "sqrt"}
 _ONE_WORD = re.compile(r'[\w."]+')
 
 _SHIFTS = {
@@ -164,7 +164,8 @@ class Inference:
     def _has_instant(self, source: Element) -> bool:
         name, arguments = call_of(source)
         parts = arguments[1:] if name == "date_trunc" else operands_of(source)
-        times = (x for x in (*parts, *alternatives_of(source)) if self.kind(x) is DATETIME)
+        kinds = (DATETIME, DATE) if name == "date_trunc" else (DATETIME,)
+        times = (x for x in (*parts, *alternatives_of(source)) if self.kind(x) in kinds)
         is_clock = isinstance(source, functions.now | functions.current_timestamp)
         return is_clock or any(map(self.is_instant, times))
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import BinaryExpression, BindParameter, ColumnClause, Null, types
+from sqlalchemy.exc import CompileError
 from sqlalchemy.sql import operators
 from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.sql.functions import FunctionElement
@@ -25,13 +26,14 @@ from ..inference.decimal_kinds import (
     sources_of,
     unrounded_parts,
 )
-from ..inference.elements import Element, bare, call_of, operands_of
+from ..inference.elements import Element, alternatives_of, bare, call_of, operands_of
 from ..inference.kinds import INTEGER
 from ..inference.scope import Scope
 from .decimals import exact, is_computed, size_of
 
 #: A float that is added to this loses its fraction, and a half goes to the even side.
 _SHIFT = f"{3 * 2**51}.0"
+_WITH_FRACTION = (Number.RATIO, Number.DECIMAL, Number.LITERAL, Number.FLOAT)
 _MAY_BE_DECIMAL = (types.Numeric, types.TypeDecorator)
 _PLAIN = (BindParameter, ColumnClause)
 _ROW_NUMBER = re.compile(r"_m\d+$")
@@ -72,21 +74,34 @@ def fitted(scope: Scope, column: Element, value: Element) -> Element:
             return value
         _carry(scope, value, scale_of(type_))
         return Stored(value, column)
-    if scope.kind(column) is INTEGER and (can_round(scope, value) or _has_any_number(value)):
+    if scope.kind(column) is INTEGER and can_round(scope, value):
+        refuse_random(value)
         return Stored(value, column)
     return value
 
 
+def refuse_random(value: Element) -> None:
+    """Raise `CompileError` for `random()`, in a place that needs SQLite's integer."""
+    name, arguments = call_of(bare(value))
+    if name == "abs" and arguments:
+        refuse_random(arguments[0])
+    if name == "random":
+        raise CompileError(
+            "func.random() is from 0 to below 1, and cannot stand for an integer: multiply it, or"
+            ' write literal_column("random()") for any integer of 64 bits'
+        )
+
+
 def can_round(scope: Scope, value: Element) -> bool:
-    """Whether a value may have a fraction, and `to_integer` can be used in this place."""
-    number = scope.inference.number(value)
-    is_exact = number in (Number.RATIO, Number.DECIMAL)
-    return not scope.is_in_schema if is_exact else number in (Number.LITERAL, Number.FLOAT)
+    """Whether a number may have a fraction."""
+    return scope.inference.number(value) in _WITH_FRACTION or _has_any_number(value)
 
 
 def _has_any_number(value: Element) -> bool:
     """Whether a computation has a parameter whose type is only that of the column beside it."""
-    return any(_is_named(bare(each)) or _has_any_number(each) for each in operands_of(bare(value)))
+    operands, choices = operands_of(bare(value)), alternatives_of(bare(value))
+    is_named = any(_is_named(bare(each)) for each in operands)
+    return is_named or any(map(_has_any_number, (*operands, *choices)))
 
 
 def _is_named(value: Element) -> bool:
@@ -96,6 +111,8 @@ def _is_named(value: Element) -> bool:
 def to_integer(scope: Scope, value: Element) -> str:
     """Compile the nearest integer: a float's half goes to the even side, a decimal's from 0."""
     if scope.inference.number(value) in (Number.RATIO, Number.DECIMAL):
+        if scope.is_in_schema:  # which computes with floats
+            return f"round(round({scope.sql(value)}, 9))"
         return f"numeric_store({exact(scope, value)}, 19, 0)"
     number = scope.operand(value)
     return f"iif(abs({number}) < {2**51}, {number} + {_SHIFT} - {_SHIFT}, {number})"

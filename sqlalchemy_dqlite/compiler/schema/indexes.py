@@ -8,11 +8,12 @@ from weakref import WeakKeyDictionary
 
 from sqlalchemy import Column, ColumnClause, text
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
+from sqlalchemy.sql.visitors import iterate
 
 from dqlite_dbapi.sql.index_parts import IndexParts
 
 from ...common.meaning import meaning_of
-from ..inference.elements import Element, origins_of
+from ..inference.elements import Element, origins_of, typed_text
 
 if TYPE_CHECKING:
     from sqlalchemy import Index
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 #: The options that hold the condition of a partial index. The first one that is given counts.
 CONDITIONS = ("dqlite_where", "sqlite_where")
+#: In typed SQL: an item of JSON, or a text for a Boolean, a UUID or a time, as none is stored.
+_READ_OTHERWISE = re.compile(
+    r"->|#>|'(t|true|f|false|[\da-f]{8}-[\da-f-]{27}|\d{4}-\d\d-\d\dT[^']*)'", re.IGNORECASE
+)
 _known: WeakKeyDictionary[Index, dict[type[Dialect], list[str]]] = WeakKeyDictionary()
 
 
@@ -48,7 +53,12 @@ def borrowed_condition(dialect: Dialect, index: Any) -> Element:
     if condition is None or has_own or not meaning_of(dialect).translates_ddl:
         return None
     is_needed = getattr(index, "unique", False) and not only_skips_nulls(dialect, index, condition)
-    return condition if is_needed else None
+    return condition if is_needed and not _needs_postgresql(condition) else None
+
+
+def _needs_postgresql(condition: Element) -> bool:
+    parts = [condition] if isinstance(condition, str) else map(typed_text, iterate(condition))
+    return any(map(_READ_OTHERWISE.search, parts))
 
 
 def only_skips_nulls(dialect: Dialect, index: Index, condition: Element) -> bool:

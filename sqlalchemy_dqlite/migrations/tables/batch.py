@@ -23,6 +23,7 @@ from ..common.log import log
 from ..common.strict_mode import OPT_OUT, follows_sqlite, is_strict
 from ..conversion.convert import Conversions
 from ..dependents.suspended_dependents import SuspendedDependents
+from ..keys.uuid_keys import check_uuid_keys
 from . import alembic_side_effects as side_effects
 from . import batch_arguments, in_place, known_keywords, utc_marks
 from .apply_operations import Change
@@ -113,6 +114,7 @@ class Batch:
         table, indexes = self._initial_table(stored)
         change = self._change(table, indexes, stored)
         early, late = change.renames
+        check_uuid_keys(self._impl.dialect, catalog, change.table, change.added)
         dropped = {fold(name) for name, _ in change.dropped_indexes}
         is_tracked = not self._impl.as_sql and catalog.schema in (None, "main")
         tracking = self._impl.tracking(self._name, self._options) if is_tracked else nullcontext()

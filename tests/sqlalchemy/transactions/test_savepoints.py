@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
+import dqlite_dbapi
 from tests.support.migrations import run_revisions
 
 ROWS = sa.select(sa.table("t", sa.column("x"))).order_by("x")
@@ -174,3 +175,28 @@ def test_writes_of_the_driver_commit_without_a_transaction(connection, other, wr
     other.execute(sa.text("DELETE FROM t"))  # which begins one that commits each statement
     write(other.connection)
     assert connection.scalars(ROWS).all() == [1, 2]
+
+
+def test_failed_batch_that_was_the_first_write_frees_the_lock(connection, other):
+    connection.begin()
+    with pytest.raises(dqlite_dbapi.IntegrityError):
+        connection.connection.driver_connection.execute_batch([(str(insert(1)), ())] * 2)
+    other.execute(insert(2))
+    connection.execute(insert(3))
+    connection.rollback()
+    assert other.scalars(ROWS).all() == [2]
+
+
+def test_run_transaction_of_the_driver_is_refused_in_a_transaction(connection):
+    connection.begin()
+    with pytest.raises(dqlite_dbapi.ProgrammingError, match=r"sqlalchemy_dqlite\.run_transaction"):
+        dqlite_dbapi.run_transaction(connection.connection.driver_connection, lambda _: None)
+
+
+@pytest.mark.filterwarnings("ignore:nested transaction already deassociated")
+def test_release_ends_the_later_savepoints_too(connection):
+    first, second = connection.begin_nested(), connection.begin_nested()
+    first.commit()
+    connection.execute(insert(1))
+    with pytest.raises(sa.exc.OperationalError, match="no such savepoint"):
+        second.rollback()

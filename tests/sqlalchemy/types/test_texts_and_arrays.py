@@ -12,6 +12,8 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import postgresql as pg
 from sqlalchemy.exc import CompileError, DataError
 
+import dqlite_dbapi
+
 KEY = UUID("6f1c2a9e-3b7d-4e58-9a10-c4d2e8b7f301")
 AT = datetime(2024, 3, 1, 10, 30)
 
@@ -134,3 +136,26 @@ def test_remedy_for_the_operators_of_a_list_works(connection):
     items = sa.func.json_each(t.c.a).table_valued("key", "value")
     query = t.select().where(sa.exists().where(items.c.value == "é"))
     assert connection.scalars(query).all() == [["x", "é"]]
+
+
+def test_list_of_another_writer_is_read_and_found(connection):
+    t = create(connection, sa.ARRAY(sa.Text))
+    connection.execute(sa.text("""INSERT INTO t VALUES ('{}'), ('["a", "b"]'), ('null'), (NULL)"""))
+    assert connection.scalars(t.select()).all() == [[], ["a", "b"], None, None]
+    for items in [], ["a", "b"]:
+        assert connection.scalars(t.select().where(t.c.a == items)).all() == [items]
+    assert len(connection.scalars(t.select().where(t.c.a == sa.text("'{}'"))).all()) == 1
+    with pytest.raises(CompileError, match="max"):
+        connection.execute(sa.select(sa.func.max(t.c.a)))
+
+    connection.execute(sa.text("UPDATE t SET a = '{a,b}'"))
+    with pytest.raises(dqlite_dbapi.DataError, match="as JSON"):
+        connection.scalars(t.select()).all()
+
+
+@pytest.mark.parametrize("text", ["2024-03-01T10:30", "2024-03-01 10:30:00 UTC"])
+def test_next_page_begins_at_the_text_of_a_time(connection, text):
+    t = create(connection, sa.DateTime)
+    connection.execute(t.insert(), [{"a": AT + timedelta(hours=each)} for each in (-1, 0, 1)])
+    later = t.select().where(sa.tuple_(t.c.a, sa.literal(1)) > (text, 0))
+    assert connection.scalars(later).all() == [AT, AT + timedelta(hours=1)]

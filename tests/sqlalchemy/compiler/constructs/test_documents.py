@@ -32,8 +32,58 @@ def test_astext_is_a_text_for_each_kind_of_item(connection):
     assert ids(text != "true") == [1, 2, 4, 5]
     assert ids(text.in_(["250"])) == [1, 2]
     assert ids(t.c.doc["a", "b", 0].astext == "7") == ids(t.c.doc["a"]["b"][0].astext == "7") == [5]
-    with pytest.raises(CompileError, match="as_integer"):
-        ids(text > 9)
+    assert ids(text.cast(sa.Integer) == 1) == [0, 4]
+    for condition in text > 9, text == 1, text.in_([1]), text != sa.true(), text.is_(True):
+        with pytest.raises(CompileError, match="as_integer"):
+            ids(condition)
+
+
+def test_key_of_astext_may_be_computed(connection):
+    t = table()
+    ids = fill(connection, t, [{"l": ["x"], "en": "tea"}, {"l": ["y", True], "de": "Tee"}])
+    assert ids(t.c.doc[sa.case((t.c.id == 0, "en"), else_="de")].astext == "Tee") == [1]
+    assert ids(t.c.doc["l"][t.c.id].astext.in_(["x", "true"])) == [0, 1]
+
+
+def test_result_of_a_change_is_still_a_document(connection):
+    t = table()
+    ids = fill(connection, t, [{"a": {"b": 1}}])
+    changed = sa.func.json_set(t.c.doc, "$.c", sa.func.json(sa.literal({"d": True}, sa.JSON)))
+    for document in changed, t.c.doc.op("->")("a"):
+        with pytest.raises(CompileError, match="json_remove"):
+            connection.execute(t.update().values(doc=document.op("-")("b")))
+    connection.execute(t.update().values(doc=changed))
+    assert ids(t.c.doc == {"c": {"d": True}, "a": {"b": 1}}) == [0]
+
+
+@pytest.mark.skipif(not hasattr(sa, "tstring"), reason="needs SQLAlchemy 2.1")
+def test_template_does_not_join_documents_as_texts(connection):
+    t = table()
+    with pytest.raises(CompileError, match="json_set"):
+        connection.execute(t.update().values(doc=sa.tstring(t"{t.c.doc} || {t.c.doc}")))
+
+
+def test_long_numbers_and_malformed_rows_equal_no_other_document(connection):
+    t = table()
+    ids = fill(connection, t, [{"id": 2**64 + 1}, {"id": 2**64 + 2}, None])
+    connection.execute(sa.text("UPDATE t SET doc = '' WHERE id = 2"))
+    assert ids(t.c.doc == {"id": 2**64 + 1}) == [0]
+
+
+class Portable(sa.TypeDecorator):
+    impl = sa.JSON
+    cache_ok = True
+
+    def load_dialect_impl(self, dialect):
+        return dialect.type_descriptor(pg.JSONB() if dialect.name == "postgresql" else sa.JSON())
+
+
+def test_type_that_chooses_jsonb_ignores_the_order_of_keys(connection):
+    t = sa.Table("t", sa.MetaData(), sa.Column("value", Portable))
+    t.create(connection)
+    insert = t.insert().values(value={"a": 1, "b": 2})
+    assert connection.scalar(insert.returning(t.c.value == {"b": 2, "a": 1})) is True
+    assert connection.scalar(insert.returning(t.c.value == {"b": 1, "a": 2})) is False
 
 
 def test_index_on_astext_is_searched_and_unique_by_the_text(connection, plan):

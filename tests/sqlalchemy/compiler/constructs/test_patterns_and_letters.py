@@ -67,9 +67,39 @@ def test_login_by_lower_searches_its_index(connection, plan, name):
         lower == name,
         lower == func.lower(name.upper()),
         lower.in_([name, *"x" * 20_000]),
+        lower.in_([func.lower(name.upper()), "x"]),
+        lower.in_(sa.bindparam("names", [name, "x"], expanding=True)),
+        func.lower(sa.column("s")) == func.lower(name.upper()),
     ):
         assert found(connection, t, condition) == [x for x in NAMES if x and x.lower() == name]
         assert "SEARCH t USING INDEX by_name" in plan(t.select().where(condition))
+
+
+def test_named_list_serves_lower_and_another_column(connection):
+    t, names = filled(connection, NAMES), sa.bindparam("names", expanding=True)
+    condition = func.lower(t.c.s).in_(names) | t.c.s.in_(names)
+    assert found(connection, t, condition, names=["иван", "Bob"]) == ["Bob", "Иван", "иван"]
+    assert found(connection, t, condition, names=[]) == []
+
+
+@pytest.mark.parametrize("sql", [func.lower(sa.column("s")), "lower(trim(s))"])
+def test_computed_column_equals_the_lower_of_a_query(connection, plan, sql):
+    def index(s):
+        s.table.append_column(sa.Column("small", sa.Text, sa.Computed(sql), index=True))
+
+    t = filled(connection, NAMES, index=index)
+    login = t.c.small == func.lower("ÉMILE")
+    assert found(connection, t, login) == ["Émile", "émile"]
+    assert found(connection, t, t.c.small.like(func.lower("É%"))) == ["Émile", "émile"]
+    assert found(connection, t, t.c.small != func.lower(t.c.s)) == []
+    assert "SEARCH t USING INDEX ix_t_small" in plan(t.select().where(login))
+
+
+def test_pattern_that_ends_with_its_escape_is_refused(connection):
+    t = filled(connection, [*PATHS, "a\\"])
+    with pytest.raises(sa.exc.DataError, match="autoescape"):
+        found(connection, t, t.c.s.endswith("\\"))
+    assert found(connection, t, t.c.s.endswith("\\", autoescape=True)) == ["a\\"]
 
 
 @pytest.mark.skipif(not hasattr(sa.schema, "CreateView"), reason="needs SQLAlchemy 2.1")

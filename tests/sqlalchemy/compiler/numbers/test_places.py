@@ -77,3 +77,36 @@ def test_random_is_from_0_to_1(connection):
     numbers = {connection.scalar(sa.select(func.random())) for _ in range(20)}
     assert len(numbers) == 20
     assert all(0 <= each < 1 for each in numbers)
+
+
+def test_parameter_is_rounded_wherever_it_becomes_an_integer(connection, value):
+    product = c.n * sa.bindparam("x", 0.1)
+    assert value(sa.cast(2.7, sa.Integer)) == 3
+    assert value(sa.cast(product, sa.Integer)) == 1
+    connection.execute(bills.update().values(n=func.coalesce(product, 0)))
+    assert repr(value(c.n)) == "1"
+
+
+def test_computed_column_has_each_cent(connection):
+    price = sa.Column("price", sa.Numeric(8, 2))
+    cents = sa.Column("cents", sa.Integer, sa.Computed(sa.cast(price * 100, sa.Integer)))
+    t = sa.Table("t", sa.MetaData(), price, cents)
+    t.create(connection)
+    connection.execute(t.insert(), [{"price": Decimal(each) / 100} for each in range(-99, 2000)])
+    assert connection.scalars(sa.select(cents)).all() == [*range(-99, 2000)]
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda random: sa.select(func.abs(random) % 10),
+        lambda random: bills.insert().values(n=random),
+        lambda random: sa.schema.CreateTable(
+            sa.Table("t", sa.MetaData(), sa.Column("n", sa.Integer, server_default=random))
+        ),
+    ],
+)
+def test_random_is_refused_in_the_place_of_an_integer(connection, value, make):
+    with pytest.raises(sa.exc.CompileError, match="literal_column"):
+        connection.execute(make(func.random()))
+    connection.execute(make(sa.literal_column("random()"))).close()

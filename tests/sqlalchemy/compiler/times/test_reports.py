@@ -99,6 +99,8 @@ def reports(zone):
     yield func.to_char(local, 'YYYY-MM-DD"T"HH24:MI:SS.US IYYY/IW/ID DDD Q YY HH')
     yield from (c.at + func.make_interval(1, c.n, 1, -c.n, 2, 3, 4.5), c.day - MONTH * c.n)
     yield c.naive - sa.literal_column("interval '1 year -2 months 3 days'") + MONTH + MONTH
+    yield c.naive + sa.text("interval '1 mon - 1 day 30 min'")
+    yield func.timezone(zone, func.date_trunc("month", c.day))
 
 
 @pytest.mark.programs

@@ -84,3 +84,61 @@ def test_cast_of_postgresql_gets_the_hint(connection, sql):
     with pytest.raises(sa.exc.DBAPIError) as caught:
         connection.execute(sa.text(sql), {"a": 1})
     assert "CAST(" in caught.value.orig.hint
+
+
+def note(op, *columns):
+    op.create_table("notes", sa.Column("id", sa.Integer), *columns)
+
+
+@pytest.mark.parametrize(
+    "refer",
+    [
+        lambda op, key: note(op, sa.Column("author", sa.Uuid, key)),
+        lambda op, key: [note(op), op.add_column("notes", sa.Column("author", sa.Uuid, key))],
+        lambda op, _: [
+            note(op, sa.Column("author", sa.Uuid)),
+            op.create_foreign_key("key", "notes", "users", ["author"], ["id"]),
+        ],
+    ],
+)
+def test_revision_cannot_refer_to_another_way_to_store_a_uuid(connection, refer):
+    def users(op):
+        op.create_table("users", sa.Column("id", sa.CHAR(36), primary_key=True))
+
+    with pytest.raises(CompileError, match=r"notes\.author to users\.id would match no row"):
+        run_revisions(connection, [users, lambda op: refer(op, sa.ForeignKey("users.id"))])
+
+
+class Digits(sa.TypeDecorator):
+    impl = sa.String
+    cache_ok = True
+
+    def process_bind_param(self, value, dialect):
+        return value.hex
+
+
+def test_uuid_may_refer_to_a_type_that_stores_its_digits(connection):
+    metadata = sa.MetaData()
+    sa.Table("users", metadata, sa.Column("id", Digits, primary_key=True))
+    sa.Table("notes", metadata, sa.Column("author", sa.Uuid, sa.ForeignKey("users.id")))
+    metadata.create_all(connection)
+    assert sa.inspect(connection).get_foreign_keys("notes")
+
+
+@pytest.mark.parametrize("sql", ["a = 'false'", "a ->> 'k' = '1'", "a > '2024-01-01T00:00'"])
+def test_condition_that_sqlite_would_read_otherwise_is_refused(connection, sql):
+    index = sa.Index("i", "a", unique=True, postgresql_where=sa.text(sql))
+    with pytest.raises(CompileError, match="postgresql_where"):
+        sa.Table("t", sa.MetaData(), sa.Column("a", sa.Text), index).create(connection)
+
+
+def test_revision_changes_the_default_of_a_list(connection):
+    tags = sa.ARRAY(sa.Text)
+
+    def revision(op):
+        op.create_table("t", sa.Column("a", tags))
+        op.alter_column("t", "a", server_default="{a,b}", existing_type=tags)
+        op.execute("INSERT INTO t DEFAULT VALUES")
+
+    run_revisions(connection, [revision])
+    assert connection.scalar(sa.select(sa.table("t", sa.column("a", tags)))) == ["a", "b"]
