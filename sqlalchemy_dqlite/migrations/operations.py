@@ -6,7 +6,16 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import DDL, Insert, PrimaryKeyConstraint, TextClause, Update, UpdateBase, text
+from sqlalchemy import (
+    DDL,
+    Insert,
+    Integer,
+    PrimaryKeyConstraint,
+    TextClause,
+    Update,
+    UpdateBase,
+    text,
+)
 from sqlalchemy.schema import CreateIndex, ExecutableDDLElement
 
 from dqlite_dbapi.sql import single_tokens
@@ -18,7 +27,6 @@ from ..execution.plain_members import for_schema
 from ..execution.steps.values import refuse_unfit_literals
 from .autogenerate.tables import AutogenerateImpl
 from .common.catalog import Catalog, Verbatim
-from .common.compile_definitions import compile_table
 from .common.log import log
 from .common.strict_mode import follows_sqlite
 from .dependents.recreated_objects import offline_drop
@@ -65,10 +73,12 @@ class SchemaImpl(AutogenerateImpl, BatchHost):
     def create_table(self, table: Table, **kw: Any) -> None:
         """Create a table, and check its foreign keys, and its keywords for other databases."""
         check_options(self.dialect, table, in_revision=True)
-        if table.foreign_keys and not self.as_sql and not table.schema:
-            catalog = Catalog(self.connection, self._exec, None)
-            check_uuid_keys(self.dialect, catalog, compile_table(self, table)[0])
         super().create_table(table, **kw)
+        may_have_uuids = any(not isinstance(x.parent.type, Integer) for x in table.foreign_keys)
+        if may_have_uuids and not self.as_sql and not table.schema:
+            catalog = Catalog(self.connection, self._exec, None)
+            if stored := catalog.definition(table.name):
+                check_uuid_keys(self.dialect, catalog, stored)
 
     def add_column(self, table_name: str, column: Column[Any], **kw: Any) -> None:
         """Add a column, with its constraints."""

@@ -18,7 +18,8 @@ from ..common.strict_mode import follows_sqlite
 if TYPE_CHECKING:
     from sqlalchemy import Dialect
 
-_UNEQUAL = [{"CHAR(32)", other} for other in ("CHAR(36)", "VARCHAR(36)", "BINARY(16)", "BLOB")]
+_DIGITS = "CHAR(32)"
+_OTHERS = ("CHAR(36)", "VARCHAR(36)", "BINARY(16)", "BLOB")
 
 
 def check_uuid_keys(
@@ -26,14 +27,20 @@ def check_uuid_keys(
 ) -> None:
     """Raise `CompileError` if one of a table's `new` keys would match no row; None: all are new."""
     for key, column in () if follows_sqlite(dialect) else table.clauses("FOREIGN"):
-        parent = catalog.definition(key.parent[0]) if new is None or key in new else None
         pairs = zip(columns_of(key, column), map(unquoted, key.parent[1]), strict=False)
-        for name, referred in pairs:
-            child, other = table.column(name), parent and parent.column(referred)
-            if child and other and {child.type.upper(), other.type.upper()} in _UNEQUAL:
+        for name, referred in pairs if new is None or key in new else ():
+            if (own := _type_of(table, name)) not in (_DIGITS, *_OTHERS):
+                continue
+            other = _type_of(catalog.definition(key.parent[0]), referred)
+            if other in (_OTHERS if own == _DIGITS else (_DIGITS,)):
                 refuse_or_warn(
                     dialect,
                     f"the foreign key from {table.name}.{name} to {key.parent[0]}.{referred} would"
-                    f" match no row: one stores a UUID as {child.type}, and the other as"
-                    f" {other.type}. Give both the same type",
+                    f" match no row: one stores a UUID as {own}, and the other as"
+                    f" {other}. Give both the same type",
                 )
+
+
+def _type_of(table: Definition | None, name: str) -> str:
+    column = table.column(name) if table else None
+    return column.type.upper() if column else ""

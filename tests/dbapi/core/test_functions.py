@@ -211,5 +211,5 @@ def test_hint_for_replacing_a_function_warns_of_indexes_in_all_databases(connect
     with pytest.raises(NotSupportedError, match=r"ilike\(\).*new name.*all databases.*REINDEX"):
         connection.create_function("lower", 1, str.lower)
     with pytest.raises(NotSupportedError) as caught:
-        connection.create_function("unicode_lower", 1, str.lower)
+        connection.create_function("small_letters", 1, str.lower)
     assert "REINDEX" not in caught.value.hint

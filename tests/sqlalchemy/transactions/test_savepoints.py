@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
+from sqlalchemy.util import await_only
 
-import dqlite_dbapi
+import dqlite_dbapi.aio
 from tests.support.migrations import run_revisions
 
 ROWS = sa.select(sa.table("t", sa.column("x"))).order_by("x")
@@ -180,7 +182,7 @@ def test_writes_of_the_driver_commit_without_a_transaction(connection, other, wr
 def test_failed_batch_that_was_the_first_write_frees_the_lock(connection, other):
     connection.begin()
     with pytest.raises(dqlite_dbapi.IntegrityError):
-        connection.connection.driver_connection.execute_batch([(str(insert(1)), ())] * 2)
+        connection.connection.execute_batch([(str(insert(1)), ())] * 2)
     other.execute(insert(2))
     connection.execute(insert(3))
     connection.rollback()
@@ -188,9 +190,17 @@ def test_failed_batch_that_was_the_first_write_frees_the_lock(connection, other)
 
 
 def test_run_transaction_of_the_driver_is_refused_in_a_transaction(connection):
+    driver = connection.connection.driver_connection
+
+    def run():
+        if connection.dialect.is_async:
+            await_only(dqlite_dbapi.aio.run_transaction(driver, asyncio.sleep))
+        else:
+            dqlite_dbapi.run_transaction(driver, print)
+
     connection.begin()
     with pytest.raises(dqlite_dbapi.ProgrammingError, match=r"sqlalchemy_dqlite\.run_transaction"):
-        dqlite_dbapi.run_transaction(connection.connection.driver_connection, lambda _: None)
+        run()
 
 
 @pytest.mark.filterwarnings("ignore:nested transaction already deassociated")
