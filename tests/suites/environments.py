@@ -11,7 +11,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 OFFLINE = Path(__file__).with_name("offline")
 #: Later uploads are ignored, so each install chooses the same version of each dependency.
-CUTOFF = "2026-12-27T00:00:00Z"
+CUTOFF = "2027-01-09T00:00:00Z"
 #: Replaces an application's own bounds: ZenML's exclude every version that the dialects support.
 ALEMBIC = "alembic==1.21.0"
 #: What this checkout needs. It is not installed itself; `variables_for` puts it on the path.

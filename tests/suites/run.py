@@ -1,8 +1,9 @@
 """Test suites that others wrote, on a live member and beside SQLite (`make suites`).
 
-Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` has the others, `histories`
-the migrations of real applications, and `applications` whole applications. Each part runs on a
-member and on a SQLite file. What passes there must pass here, except for what README.md lists.
+Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` and `libraries` have the
+others, `histories` the migrations of real applications, and `applications` whole applications. Each
+part runs on a member and on a SQLite file. What passes there must pass here, except for what
+README.md lists.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dqlite_node import LocalCluster  # noqa: E402
 from tests.suites.applications.comparison import JOBS, run_application  # noqa: E402
 from tests.suites.histories.applications import APPLICATIONS  # noqa: E402
 from tests.suites.histories.replay import run_history  # noqa: E402
+from tests.suites.libraries import LIBRARIES, run_library  # noqa: E402
 from tests.suites.outcomes import Outcome, compare, read  # noqa: E402
 from tests.suites.sources import BUILD, from_pypi  # noqa: E402
 from tests.suites.unchanged import DJANGO_PIECES, SUITES, run_suite  # noqa: E402
@@ -62,7 +64,12 @@ PARTS = {
     "alembic": Part("alembic", ("tests",)),
 }
 #: Names for several parts.
-GROUPS = {"django": DJANGO_PIECES, "histories": APPLICATIONS, "applications": JOBS}
+GROUPS = {
+    "django": DJANGO_PIECES,
+    "libraries": LIBRARIES,
+    "histories": APPLICATIONS,
+    "applications": JOBS,
+}
 
 
 def tree(package: str) -> Path:
@@ -140,7 +147,7 @@ def run_parts(names: list[str], *, replays: bool) -> int:
 def main() -> int:
     """Run the parts that are named, or all; returns 0 if every difference is listed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    known = [*PARTS, *SUITES, *APPLICATIONS, *JOBS]
+    known = [*PARTS, *SUITES, *LIBRARIES, *APPLICATIONS, *JOBS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join([*known, *GROUPS]))
     parser.add_argument(
         "--replay", action="store_true", help="begin=concurrent, and a replay before each statement"
@@ -154,6 +161,7 @@ def main() -> int:
         parser.error(f"--replay works with these parts only: {', '.join(PARTS)}")
     BUILD.mkdir(parents=True, exist_ok=True)
     unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
+    unexplained += sum(run_library(name) for name in chosen if name in LIBRARIES)
     unexplained += sum(run_history(name) for name in chosen if name in APPLICATIONS)
     unexplained += sum(run_application(name) for name in chosen if name in JOBS)
     unexplained += run_parts([name for name in chosen if name in PARTS], replays=given.replay)

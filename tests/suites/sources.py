@@ -14,17 +14,18 @@ from tempfile import TemporaryDirectory
 BUILD = Path(__file__).resolve().parents[2] / "build" / "suites"
 
 
-def from_pypi(package: str, *, isolated: bool = True) -> Path:
-    """Return the source tree of the installed version of `package`, which pip downloads once.
+def from_pypi(package: str, *, release: str = "", isolated: bool = True) -> Path:
+    """Return the source tree of a release, or of the installed one. pip downloads it once.
 
     pip builds its metadata: with the newest build tools if `isolated`, else with the locked ones.
     """
-    folder = BUILD / f"{package}-{version(package)}"
+    release = release or version(package)
+    folder = BUILD / f"{package}-{release}"
     if not folder.exists():
         with TemporaryDirectory(dir=BUILD) as downloads:
             command = [
                 sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary",
-                package, "--dest", downloads, f"{package}=={version(package)}",
+                package, "--dest", downloads, f"{package}=={release}",
             ]  # fmt: skip
             if not isolated:
                 command.append("--no-build-isolation")
