@@ -59,7 +59,7 @@ ROWS = {
         (1234, "bc"),
         (1200, "abc"),
     ),
-    "An index or a CHECK knows the case of only A to Z.": (
+    "An index, a CHECK or a computed column knows the case of only A to Z.": (
         [
             sa.schema.CreateTable(NAMES),
             sa.schema.CreateIndex(sa.Index("one", func.lower(NAMES.c.name), unique=True)),

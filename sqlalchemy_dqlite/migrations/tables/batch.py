@@ -114,7 +114,8 @@ class Batch:
         table, indexes = self._initial_table(stored)
         change = self._change(table, indexes, stored)
         early, late = change.renames
-        check_uuid_keys(self._impl.dialect, catalog, change.table, change.added)
+        if change.added:
+            check_uuid_keys(self._impl.dialect, catalog, change.table, change.added)
         dropped = {fold(name) for name, _ in change.dropped_indexes}
         is_tracked = not self._impl.as_sql and catalog.schema in (None, "main")
         tracking = self._impl.tracking(self._name, self._options) if is_tracked else nullcontext()
