@@ -117,7 +117,7 @@ class DqliteReflection(IndexReflection):
                     key["name"] = names.get(clause, clause.name)
                     unnamed.remove(key)
                     break
-        return keys
+        return _by_name(keys, table)
 
     @reflection.cache
     def get_check_constraints(
@@ -125,7 +125,8 @@ class DqliteReflection(IndexReflection):
     ) -> Any:
         """List CHECK constraints as the program wrote them, without our rounding of decimals."""
         reflected = super().get_check_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
-        return [{**each, "sqltext": without_rounding(each["sqltext"])} for each in reflected]
+        checks = [{**each, "sqltext": without_rounding(each["sqltext"])} for each in reflected]
+        return _by_name(checks, table_name) if meaning_of(self).translates_ddl else checks
 
     @reflection.cache
     def get_table_names(
@@ -185,3 +186,8 @@ def _options(key: Clause) -> dict[str, Any]:
             if words[number + 1] == "INITIALLY":
                 options["initially"] = words[number + 2]
     return options
+
+
+def _by_name(constraints: Any, table: str) -> Any:
+    """Sort constraints as PostgreSQL does, where a missing name would begin with the table's."""
+    return sorted(constraints, key=lambda each: each["name"] or f"{table}_")
