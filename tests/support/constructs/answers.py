@@ -12,6 +12,7 @@ import sqlalchemy as sa
 
 
 def give_up(*_):
+    """End a probe that takes too long: a handler for the alarm signal."""
     raise TimeoutError("the probe did not end")
 
 
@@ -50,6 +51,7 @@ def run(connection, build):
 
 
 def is_same(ours, theirs):
+    """Whether two answers are equal, but for the last digits of numbers."""
     if isinstance(ours, list | tuple) and isinstance(theirs, list | tuple):
         return len(ours) == len(theirs) and all(map(is_same, ours, theirs, strict=False))
     if isinstance(ours, int | float | Decimal) and isinstance(theirs, int | float | Decimal):

@@ -117,6 +117,7 @@ NOT_POSTGRESQL = {
 
 
 def is_type(thing):
+    """Whether something is the class of a column type."""
     return isinstance(thing, type) and issubclass(thing, sa.types.TypeEngine)
 
 
@@ -151,18 +152,22 @@ def methods_of(class_):
 
 
 def registered():
+    """Return the names of the SQL functions that SQLAlchemy has classes for."""
     return sorted(set(functions._registry["_default"]) - NO_SQL)
 
 
 def each_row(expression):
+    """Select an expression for each row."""
     return select(expression.label("x")).select_from(wide).order_by(wide.c.id)
 
 
 def ids(condition):
+    """Select the rows that meet a condition."""
     return select(wide.c.id).where(condition).order_by(wide.c.id)
 
 
 def operands(family, *, across=False):
+    """Yield second operands, with their labels; `across` adds the columns of other families."""
     yield from {"column": B[family], "own": FAMILIES[family][1][0], **OPERANDS}.items()
     if across:
         yield from (
@@ -287,6 +292,7 @@ def operator_probes(family, name, needs):
 
 
 def function_probes(name, is_window):
+    """Yield the calls of one function, with their labels."""
     make = getattr(func, name)
 
     def call(*given):
@@ -328,10 +334,12 @@ def function_probes(name, is_window):
 
 
 def written(family, statement):
+    """Return a write, and the query that shows its effect."""
     return [statement, select(wide.c.id, A[family]).order_by(wide.c.id)]
 
 
 def value_probes(family, value):
+    """Yield the searches for a value, and its writes."""
     column = A[family]
     yield "==", lambda: ids(column == value)
     yield "<", lambda: ids(column < value)
@@ -344,6 +352,7 @@ def value_probes(family, value):
 
 
 def typed_table(name, class_):
+    """Return a table with a column of one type, the steps that fill it, and its values."""
     plain = name.removeprefix("pg.")
     named = {"name": "letters"} if plain.lower() == "enum" else {}
     sample = SAMPLES[plain]
@@ -362,6 +371,7 @@ def typed_table(name, class_):
 
 
 def column_probes(signs):
+    """Yield the probes for each method of each kind of column."""
     for family, column in A.items():
         for name in methods_of(type(column.comparator)):
             for label, build in method_probes(family, name):

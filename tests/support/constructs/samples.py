@@ -14,16 +14,22 @@ from sqlalchemy.dialects import postgresql as pg
 
 
 class Size(enum.Enum):
+    """Its labels are not in the order of the alphabet."""
+
     small = 1
     medium = 2
     large = 3
 
 
 class Word(enum.StrEnum):
+    """Its members are texts too."""
+
     ab = "ab"
 
 
 class Count(enum.IntEnum):
+    """Its members are integers too."""
+
     seven = 7
 
 
@@ -87,6 +93,7 @@ FAMILIES = {
 
 
 def ranges(*bounds):
+    """Return four ranges between four bounds."""
     return [pg.Range(bounds[a], bounds[b]) for a, b in ((0, 1), (1, 2), (0, 2), (0, 3))]
 
 
@@ -206,6 +213,7 @@ metadata = sa.MetaData()
 
 
 def rows_of(v):
+    """Return the pairs of values that two columns hold."""
     return [(v[0], v[1]), (v[1], v[1]), (v[2], v[0]), (v[3], v[0]), (None, v[2])]
 
 
