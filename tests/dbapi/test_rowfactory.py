@@ -251,8 +251,16 @@ def test_namedtuple_rows_allow_duplicate_column_names():
 )
 def test_class_row_error_names_the_mismatched_column(cls, names, named):
     with pytest.raises(ProgrammingError) as caught:
-        class_row(cls).maker(names)
+        class_row(cls).maker(names)((1,) * len(names))
     assert repr(named) in str(caught.value)
+
+
+def test_class_row_needs_no_annotation_of_the_class():
+    scope = {}
+    exec(compile("def make(id: Unknown): return id", "", "exec", dont_inherit=True), scope)  # noqa: S102
+    assert class_row(scope["make"]).maker(("id",))((1,)) == 1
+    with pytest.raises(ProgrammingError, match="'id'"):
+        class_row(scope["make"]).maker(())(())
 
 
 def test_class_row_supports_defaults_and_extra_keywords():
