@@ -17,6 +17,7 @@ __all__ = [
     "insert",
     "lock",
     "release_lock",
+    "respell_times",
     "run_transaction",
     "try_lock",
     "wait_for_change",
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from dqlite_dbapi import __version__ as __version__
 
     from .dbapi import DqliteDialect, SqliteDqliteDialect
+    from .migrations.respelling import respell_times
     from .transactions.change_notification import wait_for_change
     from .transactions.locks import acquire_lock, lock, release_lock, try_lock
     from .transactions.retry import run_transaction
@@ -37,6 +39,7 @@ else:
     _ORIGINS = {
         "__version__": "dqlite_dbapi",
         "insert": "sqlalchemy.dialects.sqlite",
+        "respell_times": ".migrations.respelling",
         "run_transaction": ".transactions.retry",
         "wait_for_change": ".transactions.change_notification",
         **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),

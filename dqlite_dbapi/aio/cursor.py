@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from string.templatelib import Template
 from typing import TYPE_CHECKING, Any, Generic
 
 from dqlite_dbapi.core.batch.script import run_script
@@ -34,12 +35,13 @@ class AsyncCursor(BaseCursor, Generic[R]):
         return self._connection
 
     async def execute(
-        self, sql: str, /, parameters: Parameters = (), *, consistency: str | None = None
+        self, sql: str | Template, /, parameters: Parameters = (), *, consistency: str | None = None
     ) -> AsyncCursor[R]:
         """Run one statement. Its errors have the classes of PEP 249.
 
         Args:
-            sql: The statement.
+            sql: The statement. A template string has its own parameters: `{value}`, `{name:i}`
+                for the name of a table or column, and `{part:q}` for another template.
             parameters: A sequence for `?` and `?1`, or a mapping for `:name`.
             consistency: For a read: `leader`, `linearizable`, `session` or `stale`; by default the
                 connection's option.
@@ -48,7 +50,7 @@ class AsyncCursor(BaseCursor, Generic[R]):
             The cursor itself, as in `sqlite3`.
 
         Raises:
-            ProgrammingError: The number of parameters is wrong, or `sql` has several statements.
+            ProgrammingError: The parameters do not fit, or `sql` has several statements.
             CommitUnknown: The outcome of a write with autocommit stays unknown.
         """
         statement, values = self._prepare(sql, parameters)
@@ -62,8 +64,7 @@ class AsyncCursor(BaseCursor, Generic[R]):
 
         level = consistency or executor.options.consistency
         if level in FROM_COPIES and statement.is_read:
-            adapted = executor.adapters.adapt_all(values)
-            self._accept(statement, await connection._read_replica(statement, adapted, level))
+            self._accept(statement, await connection._read_replica(statement, values, level))
         else:
             flow = executor.perform(statement, values, consistency)
             self._accept(statement, await connection._run(flow))

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from time import monotonic
 
+from dqlite_dbapi.core.definitions import DefinitionCache, note_failure
 from dqlite_dbapi.core.rows import Parameters, RowBuffer
+from dqlite_dbapi.core.time_parameters import definitions_query, spelled, time_slots
 from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.network.async_io import AsyncIO
@@ -25,6 +27,7 @@ class AsyncReplicaReader:
         self._io = AsyncIO(options)
         self._session = ReplicaSession(store_of(options), options.database, monotonic, address)
         self._is_typed = bool(options.detect_types & PARSE_DECLTYPES)
+        self._definitions = DefinitionCache()
         close_on_gc(self)
 
     @property
@@ -45,6 +48,8 @@ class AsyncReplicaReader:
         except BaseException as error:
             if not isinstance(error, Error) or error.is_disconnect:
                 self._io.close()  # a response may still arrive
+            else:
+                note_failure(error)
             raise
         return chunk and RowBuffer(chunk.names, chunk.rows, chunk.more, chunk.head)
 
@@ -52,9 +57,17 @@ class AsyncReplicaReader:
         self, sql: str, parameters: Parameters, staleness: float, timeout: float
     ) -> RowBuffer | None:
         """Like `read`, for a program without a connection; `staleness` and `timeout` in seconds."""
-        statement = lookup(sql)
-        values = Adapters().adapt_all(bind(statement, parameters))
-        return await self.read(statement, values, Freshness(staleness), monotonic() + timeout)
+        statement, adapters = lookup(sql), Adapters()
+        values = bind(statement, parameters)
+        limits = Freshness(staleness), monotonic() + timeout
+        if slots := time_slots(values, adapters):
+            definitions = self._definitions.current()
+            if (named := definitions.of_statement(sql)) is None:
+                if (stored := await self.read(definitions_query(sql), (), *limits)) is None:
+                    return None
+                named = definitions.learn_statement(sql, stored.take_all())
+            values = spelled(statement, values, slots, named.time_columns)
+        return await self.read(statement, adapters.adapt_all(values), *limits)
 
     def cancel(self) -> None:
         """Cancel the running read, which raises `Interrupted`."""

@@ -60,7 +60,6 @@ def count_allowed(executor: LeaderSession, texts: Sequence[str]) -> Flow[int]:
                 raise error
         if _IS_DDL.match(sql):
             has_ddl = session.may_replace = True
-            executor.ddl_in = executor.transaction.serial
     return len(texts)
 
 
@@ -152,6 +151,5 @@ def _read_parents(executor: LeaderSession) -> Flow[_Parents]:
         chunk = yield from session.next_chunk()
         rows += chunk.rows
     parents = _Parents(rows)
-    may_be_undone = transaction.is_open and executor.ddl_in == transaction.serial
-    session.may_replace = parents.have_hidden_replace or may_be_undone
+    session.may_replace = parents.have_hidden_replace or transaction.has_ddl  # which may be undone
     return parents

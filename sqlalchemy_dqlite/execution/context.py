@@ -21,6 +21,7 @@ from ..types.times import UNKNOWN_ZONE
 from .steps.index_constants import IndexConstants
 from .steps.rounded_results import RoundedResults, with_places
 from .steps.stored_targets import write_targets
+from .steps.text_parameters import TextParameters
 from .steps.times import IN_PLAIN_SQL, Times, times_of
 from .steps.uuid_search import Search
 from .steps.values import value_checks
@@ -28,8 +29,8 @@ from .steps.values import value_checks
 if TYPE_CHECKING:
     from sqlalchemy.types import TypeEngine
 
+    from ..common.meaning import ConfiguredDialect
     from ..common.typing_aliases import CursorArg
-    from .steps.schema_cache import CachingDialect
 
 
 #: The sequential keys of one statement span less than this; random keys span more.
@@ -49,6 +50,7 @@ def _fitting(compiled: DqliteCompiler) -> tuple[list[Step], Times | None]:
         _refuse_added_times if compiled.added_parameters else None,
         rounded.apply if (rounded := RoundedResults.of(compiled)) else None,
         _one_by_one if _depends_on_order(compiled) else None,
+        texts.apply if (texts := TextParameters.of(compiled)) else None,
         times.apply if times else None,
         Search(compiled.uuid_places).apply if compiled.uuid_places else None,
         # Last, since the others count on the positions of parameters.
@@ -87,7 +89,7 @@ def _one_by_one(context: ExecutionContext) -> None:
 class ExecutionContext(SQLiteExecutionContext):
     """Checks the values that a statement writes, and the keys that it returns."""
 
-    dialect: CachingDialect
+    dialect: ConfiguredDialect
     compiled: Any  # None for plain SQL
     _times: Times | None = None
 
@@ -112,12 +114,6 @@ class ExecutionContext(SQLiteExecutionContext):
         if self._times and self._times.is_naive(colname):
             coltype = UNKNOWN_ZONE
         return super().get_result_processor(with_places(self, type_), colname, coltype)
-
-    def handle_dbapi_exception(self, e: BaseException) -> None:
-        """Forget that a table, column or index is missing, since another program may create it."""
-        is_missing = str(e).startswith(("no such", "table ", "ON CONFLICT clause"))
-        if isinstance(e, DriverError) and is_missing:
-            self.dialect.forget_tables()
 
     def fetchall_for_returning(self, cursor: CursorArg) -> list[Any]:
         """Fetch what a multi-row INSERT ... RETURNING gives; SQLAlchemy then sorts it by key.

@@ -22,7 +22,6 @@ from .for_update import execute_locked
 from .keys_and_defaults import check_defaults, check_foreign_keys
 from .missing_schema import raise_if_schema_is_missing
 from .plain_members import PlainMembers, for_schema
-from .steps.schema_cache import CachingDialect
 from .unreadable_times import raise_if_time_is_refused
 
 if TYPE_CHECKING:
@@ -36,11 +35,10 @@ _CREATE_OR_ALTER = re.compile(
 )
 
 
-class Statements(Transactions, CachingDialect):
+class Statements(Transactions):
     """Sends statements, and follows the DDL among them."""
 
     _watches_keys = False  # whether a warning about disabled foreign keys may still be due
-    _may_undo_ddl = False  # whether the engine has run DDL since its last rollback
     _has_checked_keys = False  # whether the existing tables have been checked
 
     def __init__(self, **options: Any) -> None:
@@ -103,8 +101,6 @@ class Statements(Transactions, CachingDialect):
         raise error
 
     def _after_ddl(self, driver: Driver, statement: str) -> None:
-        self.forget_tables()
-        self._may_undo_ddl = True
         check_defaults(self, driver, statement)
         if self._watches_keys and "REFERENCES" in statement.upper():
             # Keys are off in any migration, so check again after it.
@@ -119,13 +115,6 @@ class Statements(Transactions, CachingDialect):
                 self._has_checked_keys = True  # the program's listeners have run by now
                 self._watches_keys = check_foreign_keys(self, driver)
         super().do_begin(dbapi_connection)
-
-    def do_rollback(self, dbapi_connection: DriverArg) -> None:
-        """Roll back, and forget the definitions that this may undo."""
-        if self._may_undo_ddl:
-            self._may_undo_ddl = False
-            self.forget_tables()
-        super().do_rollback(dbapi_connection)
 
     def do_execute_no_params(
         self, cursor: CursorArg, statement: str, context: ContextArg = None

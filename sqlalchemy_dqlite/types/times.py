@@ -1,7 +1,8 @@
 """Keeps the instant of an aware time, and the meaning of each stored one.
 
-The dialect declares a time column as `at /* UTC */ DATETIME`. The digits in a column without that
-mark are in a zone that only the user knows, and names with the URL's option `timezone`.
+The dialect declares a time column as `at /* UTC */ /* uniform */ DATETIME`. The digits in a column
+without the mark for UTC are in a zone that only the user knows, and names with the URL's option
+`timezone`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class DateTime(sqlite.DATETIME):
     def bind_processor(self, dialect: DialectArg) -> _Processor:
         """Return the function that converts a datetime for storing."""
         store: _Processor = super().bind_processor(dialect)  # type: ignore[assignment]
-        is_iso = internals.storage_format(self) == internals.storage_format(sqlite.DATETIME)
+        is_iso = has_iso_format(self)
         zone, takes_texts = dialect.timezone, meaning_of(dialect).translates_expressions
 
         def process(value: Any) -> object:
@@ -112,6 +113,12 @@ class Time(sqlite.TIME):
             return store(value)
 
         return _taking_texts(dialect, self, process)
+
+
+def has_iso_format(type_: Any) -> bool:
+    """Whether a type of this dialect writes a `datetime` with six places, as it does by default."""
+    usual = internals.storage_format(sqlite.DATETIME)
+    return not isinstance(type_, sqlite.DATETIME) or internals.storage_format(type_) == usual
 
 
 def _taking_texts(dialect: DialectArg, type_: Any, store: _Processor) -> _Processor:

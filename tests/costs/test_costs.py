@@ -72,6 +72,7 @@ COSTS = [
 
     # Cursors
     Cost(scripts.queries, FEW, requests=linear(1), received_bytes=linear(64), **NO_COMMIT),
+    Cost(scripts.statements_with_aware_times, FEW, requests=linear(1, plus=1), **NO_COMMIT),
     Cost(scripts.fetch_row_by_row, ROWS, requests=flat(1), received_bytes=linear(25, plus=100)),
     Cost(scripts.autocommit_writes, FEW, requests=linear(1), **SMALL_COMMITS),
     Cost(scripts.write_and_commit, FEW, requests=linear(2), **SMALL_COMMITS),

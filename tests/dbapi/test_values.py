@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dqlite_dbapi import types
-from dqlite_dbapi.errors import ProgrammingError
+from dqlite_dbapi.errors import DataError, ProgrammingError
 from dqlite_dbapi.types import PARSE_COLNAMES, PARSE_DECLTYPES, PrepareProtocol
 
 UTC = dt.UTC
@@ -123,7 +123,7 @@ def test_enums_booleans_and_buffers_are_bound_as_sqlite_types(connection, value,
     assert connection.execute("SELECT :v, typeof(:v)", {"v": value}).fetchone() == stored
 
 
-@pytest.mark.parametrize("value", [Decimal("1.5"), uuid.UUID(int=5), Shape.ROUND, 1j, object()])
+@pytest.mark.parametrize("value", [uuid.UUID(int=5), Shape.ROUND, 1j, object()])
 def test_types_without_adapter_are_refused_and_nothing_is_sent(connection, value):
     with pytest.raises(ProgrammingError):
         connection.execute("SELECT ?", (value,))
@@ -156,8 +156,34 @@ def test_adapters_and_converters_belong_to_one_connection(connect):
     assert cursor.description[0][0] == "price"
     assert cursor.fetchall() == [(Decimal("1.50"),)]
     assert other.execute(query, ("1.50",)).fetchall() == [("1.50",)]
-    with pytest.raises(ProgrammingError):
-        other.execute(query, (Decimal("1.50"),))
+    assert other.execute(query, (Decimal("1.50"),)).fetchall() == [(1.5,)]
+
+
+@pytest.mark.parametrize(
+    ("text", "sent"),
+    [
+        ("19.90", 19.9),
+        ("2", 2.0),
+        ("-1E+3", -1000.0),
+        ("0.123456789012345", 0.123456789012345),
+        ("9007199254740993", 2**53 + 1),
+        ("Infinity", float("inf")),
+    ],
+)
+def test_a_decimal_is_sent_as_a_number(connection, text, sent):
+    [(found,)] = connection.execute("SELECT ?", (Decimal(text),)).fetchall()
+    assert (found, type(found)) == (sent, type(sent))
+
+
+@pytest.mark.parametrize("text", ["12345678901234567.89", "NaN", "sNaN", "1E+999", "1E-999"])
+def test_a_decimal_that_would_lose_digits_is_refused(connection, text):
+    with pytest.raises(DataError, match="round the value"):
+        connection.execute("SELECT ?", (Decimal(text),))
+
+
+def test_an_adapter_for_all_objects_gets_decimals_too(connection):
+    connection.register_adapter(object, str)
+    assert connection.execute("SELECT ?", (Decimal("19.90"),)).fetchall() == [("19.90",)]
 
 
 @pytest.mark.parametrize(

@@ -35,11 +35,19 @@ def stored(text):
     return sa.text(f"UPDATE sample SET at = '{text}' WHERE id = 1")
 
 
+TAKES_A_WHILE = (
+    "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100000)"
+    " SELECT count(*) FROM n"
+)
 #: By the sentence of each row: statements, the last one's first row here, and on PostgreSQL.
 ROWS = {
     "NULL sorts first.": ([sa.select(c.n).order_by(c.n)], (None,), (-2,)),
-    "`now()` has whole seconds.": (
-        first(func.length(cast(func.now(), sa.String)) == len("2024-01-01 00:00:00")),
+    "`now()` is the time of the statement, not of the transaction.": (
+        [
+            SAMPLE.update().values(at=func.now()),
+            sa.text(TAKES_A_WHILE),
+            *first(c.at < func.now()),
+        ],
         (True,),
         (False,),
     ),

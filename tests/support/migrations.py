@@ -20,6 +20,8 @@ from alembic.runtime.migration import RevisionStep
 from alembic.script import Script
 from alembic.script.revision import RevisionMap
 
+from sqlalchemy_dqlite import respell_times
+
 
 class Migrations:
     """Revisions in a folder that `alembic init` has made."""
@@ -109,3 +111,13 @@ def output(*parts: str) -> list[str]:
     done = subprocess.run(line, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
+
+
+def respell(engine):
+    """Run `respell_times` as a revision would, and return the tables that it has left."""
+    with engine.connect() as connection:
+        context = MigrationContext.configure(connection)
+        with context.begin_transaction():
+            left = respell_times(Operations(context))
+        connection.commit()
+    return left

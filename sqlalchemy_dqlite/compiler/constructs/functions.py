@@ -14,18 +14,27 @@ from ..inference.scope import Scope
 from ..numbers import decimals
 from ..times import formats, time_fields
 from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers, timezone
+from ..times.microseconds import NOW, TIME_NOW
 from . import encodings, enums, letters, unsupported
 
 #: The functions that SQLite lacks, and this module supplies.
 SUPPLIED = {"date_trunc", "make_interval", "timezone", "to_char", *EXTREMES, *BOOLEAN_AGGREGATES}
 #: From 0 to below 1. SQLite's own is any integer of 64 bits.
 _RANDOM = f"((random() & {2**53 - 1}) / {2**53}.0)"
+#: A schema keeps SQLite's keywords for these: Alembic writes them into revisions, for any database.
+_CLOCKS = {
+    "now": NOW,
+    "current_timestamp": NOW,
+    "localtimestamp": NOW.replace("'now'", "'now', 'localtime'"),
+    "current_time": TIME_NOW,
+}
+_OWN = {*SUPPLIED, *_CLOCKS, *letters.NAMES, "random"}
 
 
 def may_change(function: Function[Any]) -> bool:
     """Whether `call` has to see a function. Most are SQLite's own, with ordinary arguments."""
     name = function.name.lower()
-    if name in SUPPLIED or name in (*letters.NAMES, "random") or unsupported.construct_of(function):
+    if name in _OWN or unsupported.construct_of(function):
         return True
     return name != "count" and not are_ordinary(arguments_of(function))
 
@@ -39,6 +48,8 @@ def call(scope: Scope, element: Element) -> str | None:
     name, arguments = call_of(element)
     if name in letters.NAMES:
         return letters.call(scope, element)
+    if name in _CLOCKS and not (scope.is_in_schema or scope.is_like_file):
+        return _CLOCKS[name]
     if name == "random" and not arguments:
         return _RANDOM
     if name in ("sum", "avg", "make_interval"):

@@ -12,7 +12,9 @@ from sqlalchemy.engine import Dialect
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.identifiers import closing, normalized
 
+from ...common.meaning import meaning_of
 from ...types.colspecs import stored_type
+from ..times.microseconds import NOW, TIME_NOW
 from .default_constants import stored_constant
 
 _SPELLINGS = ({("0",), ("'0'",), ("false",)}, {("1",), ("'1'",), ("true",)})
@@ -54,6 +56,7 @@ _RANDOM_UUID = re.compile(
 )
 #: Comments that tell a later change of type what the model has. They must be inside parentheses.
 _WAS_NOW, _WAS_WHOLE = "/* now() */", "/* whole time */"
+DEFAULT_NOW = f"({_WAS_NOW} {NOW})"
 _CUT = re.compile(rf"substr\({re.escape(_WAS_WHOLE)} (.*), (?:1, 10|instr\(\1, ' '\) \+ 1)\)", re.S)
 #: In SQL that computes or states a time as SQLAlchemy spells it.
 _WHOLE_TIME = re.compile(r"'\.%06d'| [%\w:]{8}\.\d{6}'")
@@ -82,7 +85,13 @@ def translate_default(
         sql = value = bare
 
     compact = "".join(value.lower().split())
-    if _NOW.fullmatch(compact):
+    is_clock = _NOW.fullmatch(compact)
+    if meaning_of(dialect).translates_ddl:
+        if is_clock and isinstance(stored, types.DateTime):
+            return DEFAULT_NOW
+        if (is_clock or compact == "current_time") and isinstance(stored, types.Time):
+            return f"({_WAS_NOW} {TIME_NOW})" if is_clock else f"({TIME_NOW})"
+    if is_clock:
         if isinstance(stored, types.Date | types.Time):
             return f"({_WAS_NOW} CURRENT_{'DATE' if isinstance(stored, types.Date) else 'TIME'})"
         is_time = isinstance(stored, types.DateTime) or not compact.startswith("'")

@@ -29,6 +29,7 @@ from .microseconds import (
     HOUR,
     MINUTE,
     MONTHS_WITHOUT_TIME,
+    NOW,
     SECOND,
     TIME_OUT_OF_RANGE,
     checked,
@@ -112,6 +113,8 @@ def microseconds(scope: Scope, element: Element) -> str:
         return f"({text} * {DAY})"
     if text == "CURRENT_TIMESTAMP":
         return f"(unixepoch({text}) * {SECOND})"
+    if text == NOW:
+        return "((unixepoch('now') * 1000 + substr(strftime('%f', 'now'), 4)) * 1000)"
     if isinstance(element, ScalarSelect):  # run it once
         return f"(SELECT {from_text('value', kind)} FROM (SELECT {text} AS value))"  # noqa: S608
     return from_text(text, kind)

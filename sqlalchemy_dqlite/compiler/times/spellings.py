@@ -18,7 +18,7 @@ from ..inference.kinds import DATE, TIME, Type
 from ..inference.scope import Scope
 from .microseconds import MIDNIGHT
 
-#: The functions for the present time, which have no fraction.
+#: The functions for the present time. In a schema they are SQLite's own, which have no fraction.
 CLOCKS = (now, current_timestamp, localtimestamp, current_time)
 #: Makes each spelling from the longest one.
 _SPELLINGS = (
@@ -51,7 +51,8 @@ def longest(scope: Scope, time: Element) -> str:
     text = scope.operand(time)
     if scope.kind(time) is DATE:
         return _midnight(text)
-    return f"({text} || '.000000')" if isinstance(time, CLOCKS) else text
+    is_short = isinstance(time, CLOCKS) and not text.startswith("strftime(")
+    return f"({text} || '.000000')" if is_short else text
 
 
 def shortest(scope: Scope, time: Element) -> str:

@@ -1,38 +1,29 @@
-"""Reads the stored definitions on which the SQL or the values of a statement depend."""
+"""Asks the driver for the stored definitions on which a statement's SQL or values depend."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from collections.abc import Set as AbstractSet
-from contextlib import closing
+import re
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.sql.ddl import Column, Definition, columns_of
-from dqlite_dbapi.sql.identifiers import fold, literal
-from dqlite_dbapi.sql.index_parts import IndexParts
-from dqlite_dbapi.sql.virtual_tables import is_virtual
+from dqlite_dbapi.core.control import Control, Definitions, read_aside
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.names import scan
+from dqlite_dbapi.sql.stored_tables import Place, StoredTable, Tables, TimeColumns, query_for
 
-from ...common.key_names import postgresql_names
+from ...common import internals
 from ...transactions.execution_options import read_consistency
 
 if TYPE_CHECKING:
-    from ...common.typing_aliases import Context, Driver
+    from ...common.typing_aliases import Context
 
-#: The folded names of a table and of one of its columns.
-Place = tuple[str, str]
-#: The columns of a table by their folded names, or the SQL of a view.
-Stored = dict[str, Column] | str
+_OFFSET = re.compile(rb":\d\d(\.\d*)?([-+]\d\d:\d\d|Z)")
 
-# As bytes, so that the program's `text_factory` and converters do not matter.
-_DEFINITIONS = (
-    "SELECT CAST(name AS BLOB), type = 'view', CAST(sql AS BLOB)"
-    " FROM (SELECT * FROM sqlite_master UNION ALL SELECT * FROM sqlite_temp_master)"
-    " WHERE type IN ('table', 'view') AND name COLLATE NOCASE IN ({})"
-)
-_UNIQUE_INDEXES = (
-    "SELECT CAST(sql AS BLOB) FROM sqlite_master"
-    " WHERE type = 'index' AND tbl_name = {} COLLATE NOCASE AND substr(sql, 8, 6) = 'UNIQUE'"
-)
+
+def control_of(context: Context) -> Control:
+    """Return the driver's interface for the connection of an execution."""
+    control: Control = context.root_connection.connection.dbapi_connection.control  # type: ignore[union-attr]
+    return control
 
 
 def read_rows(context: Context, sql: str) -> list[Any]:
@@ -40,65 +31,66 @@ def read_rows(context: Context, sql: str) -> list[Any]:
 
     For a query it runs where that will run, so that a replica needs no leader.
     """
-    driver: Driver | Any = context.root_connection.connection.dbapi_connection
-    consistency: str | None = "leader"
+    driver: Any = context.root_connection.connection.driver_connection
+    level = "leader"
     is_query = getattr(getattr(context.compiled, "statement", None), "is_select", False)
     if is_query and not driver.in_transaction:
         requested = read_consistency(context.execution_options)
-        consistency = requested and requested[0]
-    with driver.control.autocommit_reads(), closing(driver.cursor()) as cursor:
-        cursor.execute(sql, (), consistency=consistency)
-        return list(cursor.fetchall())
+        level = requested[0] if requested else driver.options.consistency
+    outcome = read_aside(driver, sql, level)
+    rows: list[Any] = internals.await_(outcome) if isinstance(outcome, Awaitable) else outcome
+    return rows
 
 
-class StoredTables:
-    """What an engine has read of its tables. It asks once for each, and starts over after DDL."""
+def stored_table(context: Context, name: str, *, again: bool = False) -> StoredTable | None:
+    """Return the table or view with a folded name. `again`: read it even if it is known."""
+    definitions = control_of(context).definitions
+    found = None if again else definitions.tables.get(name)
+    return found or definitions.learn(read_rows(context, query_for([name]))).get(name)
 
-    def __init__(self) -> None:
-        """Begin with nothing known."""
-        self._known: dict[str, Stored] = {}
-        self._indexes: dict[str, list[IndexParts]] = {}
-        self._keys: dict[tuple[str, str], list[str]] = {}
 
-    def key_columns(self, context: Context, table: str, name: str) -> list[str] | None:
-        """Return the columns of the primary or unique key that has a name; None if none has."""
-        if (table, name) not in self._keys:
-            for _, is_view, sql in read_rows(context, _DEFINITIONS.format(literal(table))):
-                if is_view or is_virtual(sql.decode()):
-                    continue
-                stored = Definition.parse(table, sql.decode())
-                names = postgresql_names(stored)
-                for key, column in stored.clauses("PRIMARY", "UNIQUE"):
-                    self._keys[table, key.name or names[key]] = columns_of(key, column)
-        return self._keys.get((table, name))
+def tables_with(context: Context, definitions: Definitions, places: frozenset[Place]) -> Tables:
+    """Return the tables and views of these columns, and perhaps others."""
+    if (tables := definitions.of_columns(places)) is not None:
+        return tables
+    return definitions.learn(read_rows(context, query_for({table for table, _ in places})))
 
-    def unique_indexes(self, context: Context, table: str) -> list[IndexParts]:
-        """Return the indexes that CREATE UNIQUE INDEX has given to a table."""
-        if (found := self._indexes.get(table)) is None:
-            rows = read_rows(context, _UNIQUE_INDEXES.format(literal(table)))
-            found = self._indexes[table] = [IndexParts.parse(sql.decode()) for (sql,) in rows]
-        return found
 
-    def forget_indexes(self, table: str) -> None:
-        """Have the indexes of a table read again."""
-        self._indexes.pop(table, None)
+def times_at(context: Context, places: frozenset[Place]) -> TimeColumns:
+    """Return some time columns. That of a view stands for all that the view names."""
+    definitions = control_of(context).definitions
+    found: TimeColumns | None = definitions.answers.get(places)
+    if found is None:
+        tables = tables_with(context, definitions, places)
+        found = definitions.answers[places] = TimeColumns.at(places, tables)
+    return found
 
-    def with_columns(self, context: Context, places: Collection[Place]) -> dict[str, Stored]:
-        """Return the tables and views of these columns, as `named` does."""
-        for table, column in places:  # another program may have added it
-            known = self._known.get(table)
-            if isinstance(known, dict) and column not in known:
-                self._known.pop(table, None)
-        return self.named(context, {table for table, _ in places})
 
-    def named(self, context: Context, tables: AbstractSet[str]) -> dict[str, Stored]:
-        """Return those of these tables and views that exist."""
-        found = {name: known for name in tables if (known := self._known.get(name)) is not None}
-        if missing := sorted(tables - found.keys()):
-            rows = read_rows(context, _DEFINITIONS.format(", ".join(map(literal, missing))))
-            for stored_name, is_view, stored_sql in rows:
-                name, sql = fold(stored_name.decode()), stored_sql.decode()
-                columns = [] if is_view or is_virtual(sql) else Definition.parse(name, sql).columns
-                found[name] = sql if is_view else {fold(each.name): each for each in columns}
-            self._known.update(found)
-        return found
+def times_named(
+    context: Context, sql: str, typed: frozenset[Place], *, with_results: bool = False
+) -> TimeColumns:
+    """Return the time columns that a statement names: see `TimeColumns.named_by`."""
+    definitions = control_of(context).definitions
+    named = definitions.of_statement(sql) or definitions.learn_statement(
+        sql, read_rows(context, query_for(scan(sql).tables))
+    )
+    if not (typed or with_results):
+        return named.time_columns
+    key = named, typed, with_results
+    found: TimeColumns | None = definitions.answers.get(key)
+    if found is None:
+        found = TimeColumns.named_by(sql, named.tables, typed, with_results=with_results)
+        definitions.answers[key] = found
+    return found
+
+
+def have_offsets(context: Context, places: frozenset[Place]) -> bool | None:
+    """Whether the first time in one of these columns has an offset; None if they are empty."""
+    answers, key = control_of(context).definitions.answers, (have_offsets, places)
+    if key not in answers:
+        query = "SELECT CAST({1} AS BLOB) FROM {0} WHERE {1} NOTNULL LIMIT 1"
+        samples = (query.format(*map(quoted, place)) for place in places)
+        if values := [row[0] for sql in samples for row in read_rows(context, sql)]:
+            answers[key] = any(map(_OFFSET.search, values))
+    found: bool | None = answers.get(key)
+    return found

@@ -11,20 +11,24 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.types import NullType, TupleType
 
 from dqlite_dbapi import DataError
+from dqlite_dbapi.core.control import forget_definitions
+from dqlite_dbapi.sql.comparisons import comparisons_in
 from dqlite_dbapi.sql.names import scan
+from dqlite_dbapi.sql.statement import lookup
 
 from ...common import internals
 from ...types.colspecs import is_time, stored_type
 from ...types.times import OffsetTime, has_other_zone, is_aware, naive_utc
-from .compared_columns import compared_columns, comparisons_in, time_columns_in
-from .stored_columns import StoredColumns, Zones
+from .compared_columns import compared_columns, time_columns_in
+from .stored_tables import control_of, have_offsets, tables_with, times_at, times_named
 
 if TYPE_CHECKING:
     from sqlalchemy.sql.compiler import SQLCompiler
 
-    from ...common.typing_aliases import DialectArg
-    from .schema_cache import StepContext
-    from .stored_tables import Place
+    from dqlite_dbapi.core.control import Definitions
+    from dqlite_dbapi.sql.stored_tables import Place, TimeColumns
+
+    from ...common.typing_aliases import Context, DialectArg
 
 _EQUALS = ("=", "==", "!=", "<>")
 _USUAL = frozenset({str, int, float, bytes, bool, type(None)})
@@ -43,14 +47,14 @@ class Times:
     aware_results: Sequence[tuple[str, frozenset[Place]]] = ()
     #: The names of those that stay naive, and what that was concluded from.
     _naive: frozenset[str] = frozenset()
-    _source: StoredColumns | None = None
+    _source: Definitions | None = None
 
-    def apply(self, context: StepContext) -> None:
+    def apply(self, context: Context) -> None:
         """Convert the aware parameters, and find out which results are aware.
 
         Raises `DataError` if a parameter's digits depend on a zone that nobody has named.
         """
-        if self.aware_results and self._source is not context.dialect.stored_columns:
+        if self.aware_results and self._source is not control_of(context).definitions:
             self._choose_results(context)
 
         rows: Sequence[Any] = context.parameters
@@ -73,23 +77,25 @@ class Times:
         is_unknown = all(name != each for each, _ in self.aware_results)
         return name in self._naive or (is_unknown and bool(self._naive))
 
-    def _choose_results(self, context: StepContext) -> None:
-        stored, sql = context.dialect.stored_columns, context.statement
+    def _choose_results(self, context: Context) -> None:
+        definitions, sql = control_of(context).definitions, context.statement
         is_union = "union" in scan(sql).words  # a result names only its first part
-        stored.with_columns(context, {place for _, each in self.aware_results for place in each})
+        # One request for all of them.
+        all_places = frozenset(place for _, each in self.aware_results for place in each)
+        tables_with(context, definitions, all_places)
         naive = frozenset(
             name
             for name, places in self.aware_results
-            if stored.of_columns(context, places).unknown
+            if times_at(context, places).unknown
             or (
                 (is_union or not places)
-                and stored.of_statement(context, sql, self.typed, with_results=True).unknown
+                and times_named(context, sql, self.typed, with_results=True).unknown
             )
         )
         if naive != self._naive:
             self._naive = naive
             internals.forget_result_processors(context.compiled)
-        self._source = stored
+        self._source = definitions
 
 
 IN_PLAIN_SQL = Times()
@@ -137,12 +143,11 @@ def _takes_times(type_: Any, dialect: DialectArg) -> bool:
 class _Writer:
     """Converts the parameters of one execution."""
 
-    def __init__(self, context: StepContext, times: Times) -> None:
+    def __init__(self, context: Context, times: Times) -> None:
         self._context = context
         self._times = times
         self._option = context.dialect.timezone
-        self._stored = context.dialect.stored_columns
-        self._known: Zones | None = None
+        self._known: TimeColumns | None = None
         self._keeps_offsets: bool | None = None
 
     def row(self, row: Any) -> Any:
@@ -167,6 +172,8 @@ class _Writer:
     def _untyped(self, key: int | str, value: datetime) -> object:
         """Convert a time that the driver would write with its offset."""
         zones = self._zones()
+        if zones.are_uniform and control_of(self._context).is_plain(value):
+            return value  # which the driver converts
         is_doubtful = zones.unknown and self._option != "utc"
         is_refused = is_doubtful and has_other_zone(value)
         if not zones.utc and ((is_doubtful and not is_refused) or self._may_keep_offsets(zones)):
@@ -174,32 +181,46 @@ class _Writer:
         if is_refused:
             raise self._refusal(zones)
 
-        # CURRENT_TIMESTAMP leaves out the fraction, and so sorts before the same time from Python.
-        name, sign = comparisons_in(self._context.statement).get(key, ("", ""))
-        is_short = sign in ("<", ">=", "BETWEEN") or (sign in _EQUALS and name in zones.by_clock)
-        text: str = naive_utc(value).isoformat(" ", "auto" if is_short else "microseconds")
-        return text
+        text: str = naive_utc(value).isoformat(" ", "microseconds")
+        is_short = not value.microsecond and self._meets_clock(key, zones)
+        return text.removesuffix(".000000") if is_short else text
 
-    def _may_keep_offsets(self, zones: Zones) -> bool:
+    def _meets_clock(self, key: int | str, zones: TimeColumns) -> bool:
+        """Whether a full second has to be spelled as CURRENT_TIMESTAMP does, to find its rows."""
+        statement = lookup(self._context.statement)
+        slot = (
+            key
+            if isinstance(key, int) or key not in statement.names
+            else statement.names.index(key)
+        )
+        if (found := comparisons_in(statement.encoded).get(slot)) is None:  # type: ignore[arg-type]
+            return False
+        named = (column for (_, name), column in zones.columns.items() if name == found.name)
+        defaults = (default for column in named for default in column.find("DEFAULT"))
+        return found.is_lower_bound or (
+            found.sign in _EQUALS and any(each.has("CURRENT_TIMESTAMP") for each in defaults)
+        )
+
+    def _may_keep_offsets(self, zones: TimeColumns) -> bool:
         """Whether unmarked columns take times with offsets, as plain SQL has always stored them."""
         if not zones.unknown or self._option == "naive":
             return True
         if self._keeps_offsets is None:
-            found = self._stored.have_offsets(self._context, zones.unknown)
+            found = have_offsets(self._context, zones.unknown)
             self._keeps_offsets = self._option is None if found is None else found
         return self._keeps_offsets
 
-    def _zones(self) -> Zones:
+    def _zones(self) -> TimeColumns:
         context, times = self._context, self._times
         if self._known is None and times.compared is not None:
-            self._known = self._stored.of_columns(context, times.compared)
+            self._known = times_at(context, times.compared)
         elif self._known is None:
             sql = context.statement if context.compiled is None else context.compiled.string
-            self._known = self._stored.of_statement(context, sql, times.typed)
+            self._known = times_named(context, sql, times.typed)
         return self._known
 
-    def _refusal(self, zones: Zones) -> DataError:
-        self._context.dialect.forget_tables()  # a migration may be about to mark them
+    def _refusal(self, zones: TimeColumns) -> DataError:
+        forget_definitions()  # a migration may be about to mark them
         columns = ", ".join(sorted(map(".".join, zones.unknown)))
         drop = "" if zones.utc else " To go on storing local times, add timezone=naive."
         return DataError(

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ...compiler.constructs.uuids import MARKED_IN, has_collation
+from .stored_tables import control_of, tables_with
 
 if TYPE_CHECKING:
-    from .schema_cache import StepContext
-    from .stored_tables import Place, StoredTables
+    from dqlite_dbapi.core.control import Definitions
+    from dqlite_dbapi.sql.stored_tables import Place
+
+    from ...common.typing_aliases import Context
 
 
 class Search:
@@ -18,18 +21,17 @@ class Search:
         """Take the columns that it compares."""
         self.places = places
         self._has_collations = False
-        self._source: StoredTables | None = None  # of that answer
+        self._source: Definitions | None = None  # of that answer
 
-    def apply(self, context: StepContext) -> None:
+    def apply(self, context: Context) -> None:
         """Let an execution look for only the given spelling, if the stored columns ignore case."""
-        stored = context.dialect.stored_columns
-        if self._source is not stored:
-            tables = stored.with_columns(context, self.places)
-            found = ((tables.get(table), name) for table, name in self.places)
-            self._has_collations = all(
-                isinstance(columns, dict) and name in columns and has_collation(columns[name])
-                for columns, name in found
+        definitions = control_of(context).definitions
+        if self._source is not definitions:
+            tables = tables_with(context, definitions, self.places)
+            found = (
+                name in tables and tables[name].columns.get(each) for name, each in self.places
             )
-            self._source = stored
+            self._has_collations = all(column and has_collation(column) for column in found)
+            self._source = definitions
         if self._has_collations:
             context.statement = context.statement.replace(MARKED_IN, " = coalesce(")

@@ -272,6 +272,8 @@ class Batch:
         columns = dict(zip(change.table.columns, new.columns, strict=True))
         values = change.conversions.values(self._catalog, old, new, columns, change.renames[0])
         self._stale_indexes = _warn_of_stale_indexes(self._catalog, old, new, values)
+        if self._impl.as_sql:
+            values = utc_marks.respelled(old, new) | values
         for column, default in self._defaults.items():
             filled = change.conversions.fill_value(self._catalog, old, column, default)
             values[columns[column].name] = filled

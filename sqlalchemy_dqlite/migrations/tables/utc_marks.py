@@ -8,15 +8,20 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import BindParameter
 from sqlalchemy.sql import visitors
 
-from dqlite_dbapi.sql.ddl import UTC_MARK, Column, Definition
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import UNIFORM_MARK, UTC_MARK, Clause, Column, Definition
 from dqlite_dbapi.sql.identifiers import literal
 from dqlite_dbapi.sql.names import scan
 
+from ...common.meaning import meaning_of
+from ...compiler.schema.defaults import DEFAULT_NOW, is_same_default
 from ...types.times import has_other_zone
+from ..conversion import sql
 
 if TYPE_CHECKING:
     from ...common.typing_aliases import DialectArg
 
+_UNIFORM = "????-??-?? ??:??:??.???[0-9]??"
 _FAILURE = (
     " has times of an unknown zone, and this script needs UTC. Run the revision without --sql, or"
     " write the script with timezone=utc in the URL if the times are UTC, else timezone=naive"
@@ -37,15 +42,25 @@ def retype(dialect: DialectArg, table: Definition, old: Column, new: Column, usi
     """Set the mark of a column that gets the type of `new`.
 
     Stored times become UTC only if the revision converts them, or if the URL says that they are.
+    They become uniform only if it converts them.
     """
+    is_converted = using is not None or not old.is_time or bool(old.find("AS"))
+    is_naive = dialect.timezone == "naive" and meaning_of(dialect).translates_ddl
     if new.is_utc:
-        is_known = dialect.timezone == "utc" or using is not None
+        is_known = dialect.timezone == "utc" or using is not None or old.is_utc
         if is_known or (not old.is_time and takes_marks(dialect, table)):
-            old.gap = UTC_MARK
-    elif old.is_time and new.is_time and using is not None:  # also with `timezone=naive`
-        old.gap = UTC_MARK
+            _mark(old, is_uniform=new.is_uniform and is_converted)
+    elif old.is_time and new.is_time and (using is not None or old.is_utc):  # `timezone=naive`
+        _mark(old, is_uniform=is_naive and is_converted)
     elif old.is_utc and not new.is_time:
         old.gap = " "
+
+
+def _mark(column: Column, *, is_uniform: bool) -> None:
+    column.gap = UNIFORM_MARK if is_uniform or column.is_uniform else UTC_MARK
+    defaults = (each.text_from(1) for each in column.find("DEFAULT"))
+    if is_uniform and any(is_same_default(each, "CURRENT_TIMESTAMP") for each in defaults):
+        column.put("DEFAULT", [Clause(f"DEFAULT {DEFAULT_NOW}")])
 
 
 def settle_new_columns(dialect: DialectArg, table: Definition) -> None:
@@ -54,6 +69,21 @@ def settle_new_columns(dialect: DialectArg, table: Definition) -> None:
         for column in table.columns:
             if column.source is None and column.is_utc:
                 column.gap = " "
+
+
+def respelled(old: Definition, new: Definition) -> dict[str, str]:
+    """Return the values for the uniform columns of a script's rebuild, by their names.
+
+    A script cannot know whether the stored columns are uniform already.
+    """
+    rule = f"iif(v GLOB '{_UNIFORM}', v, coalesce({sql.DATETIME_IN_UTC}, v))"
+    return {
+        column.name: sql.let(rule, v=f"+{quoted(old.name)}.{quoted(source.name)}")
+        for column in new.columns
+        if column.is_uniform
+        and not column.find("AS")
+        and (source := old.column(column.source or ""))
+    }
 
 
 def guard(table: str, columns: Collection[str] | None = None) -> str:

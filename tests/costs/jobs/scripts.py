@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 TABLE = "CREATE TABLE item (id INTEGER PRIMARY KEY, name TEXT)"
 INSERT = "INSERT INTO item (name) VALUES (?)"
 REPLACE = "REPLACE INTO item VALUES (1, ?)"
@@ -39,6 +41,14 @@ def connect_and_write(site, connections):
             db = site.connect()
             db.execute(INSERT, ["tea"])
             db.commit()
+
+
+def statements_with_aware_times(site, count):
+    site.prepare("CREATE TABLE log (at /* UTC */ /* uniform */ DATETIME)")
+    db = used_connection(site)
+    with site.measured():
+        for _ in range(count):
+            assert not db.execute("SELECT * FROM log WHERE at < ?", [datetime.now(UTC)]).fetchall()
 
 
 def queries(site, count):

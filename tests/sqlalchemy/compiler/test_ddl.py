@@ -41,7 +41,7 @@ def table():
 
 def test_columns_are_declared_as_for_sqlite(db, table):
     own = str(CreateTable(table).compile(dialect=db.dialect))
-    plain = own.replace("/* UTC */ ", "").replace(" AUTOINCREMENT", "")
+    plain = own.replace("/* UTC */ /* uniform */ ", "").replace(" AUTOINCREMENT", "")
     assert plain == str(CreateTable(table).compile(dialect=sqlite.dialect()))
 
 

@@ -32,10 +32,11 @@ FOR_ALL = [
     sa.select(c.id).join(OTHER, OTHER.c.at == c.until).limit(1),
     *(sa.select(e > "a", func.max(e)).order_by(e) for e in (ALPHABETICAL, NOT_NATIVE)),
     sa.union(sa.select(c.id), sa.select(c.n)).order_by("id"),
-    SAMPLE.update().values(at=func.now(), until=c.at, day=func.current_date(), n=c.n + 1),
-    insert(SAMPLE).values(at=NOON).on_conflict_do_update(["id"], set_={"at": func.now()}),
+    SAMPLE.update().values(until=c.at, day=func.current_date(), n=c.n + 1),
+    insert(SAMPLE).values(at=NOON).on_conflict_do_update(["id"], set_={"at": c.until}),
 ]
 FOR_SQLITE = [
+    insert(SAMPLE).values(at=func.now()).on_conflict_do_update(["id"], set_={"at": func.now()}),
     sa.select(cast(WEIGHT, sa.Integer), c.at > "2024", c.word.like("a"), func.lower(c.word)),
     sa.select(c.at == NOON, c.at.in_([NOON]), c.at < c.until, c.at < func.now(), c.day - c.day),
     sa.select(c.until - c.at, c.day + 1, func.sum(c.span), extract("week", c.at), c.price % 1),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy import orm
 
 from sqlalchemy_dqlite import insert
 from sqlalchemy_dqlite.execution.steps import stored_tables
+from tests.support.other_program import run_elsewhere
 
 pytestmark = pytest.mark.oldest
 
@@ -191,6 +193,11 @@ def test_a_time_for_a_column_of_text_keeps_its_offset(connection):
     assert stored(connection, "note") == [str(NOON)] * 2
 
 
+def test_a_decimal_for_a_column_of_text_keeps_its_places(connection):
+    connection.execute(new.insert(), [{"note": Decimal("5")}, {"note": Decimal("19.90")}])
+    assert stored(connection, "note") == ["5", "19.90"]
+
+
 def test_a_time_beside_no_time_column_is_utc(connection):
     days = sa.Table("days", sa.MetaData(), sa.Column("day", sa.Date))
     days.create(connection)
@@ -261,16 +268,30 @@ def test_a_table_that_another_program_creates_later_is_looked_up(connect):
     assert connection.scalar(sa.select(old.c.at)).tzinfo is None
 
 
-def test_an_engine_asks_once_for_each_table(connection, monkeypatch):
+def test_a_column_that_another_program_adds_is_noticed(connect, single, database):
+    connection = connect()
+    connection.execute(new.insert(), {"at": NOON})
+    connection.execute(new.select())
+    add = "ALTER TABLE new ADD due /* UTC */ /* uniform */ DATETIME"
+    run_elsewhere(single.addresses, database, add)
+    connection.execute(sa.text("UPDATE new SET due = :at"), {"at": NOON})
+    assert stored(connection, "due") == [UTC_DIGITS]
+
+
+def test_an_engine_asks_once_for_each_statement(connection, monkeypatch):
     asked, read = [], stored_tables.read_rows
     monkeypatch.setattr(stored_tables, "read_rows", lambda *a: asked.append(a) or read(*a))
     connection.execute(new.insert(), {"at": IN_UTC})
     connection.execute(sa.select(new.c.plain))
     assert not asked
-    for write in WRITES.values():
-        write(connection, new)
-    connection.execute(new.select())
-    assert len(asked) == 1
+    counts = []
+    for _ in range(2):
+        for write in WRITES.values():
+            write(connection, new)
+        connection.execute(new.select())
+        connection.execute(new.delete())
+        counts.append(len(asked))
+    assert counts[0] == counts[1] <= len(WRITES)
 
 
 def test_a_time_of_day_with_an_offset_is_refused(connection):

@@ -79,6 +79,23 @@ def test_a_script_keeps_the_mark_and_fails_before_it_would_add_one(site):
     assert marked(site) == "at more"
 
 
+def is_uniform(site):
+    return Definition.parse("t", site.sql()).column("at").is_uniform
+
+
+def test_a_column_becomes_uniform_only_with_its_times(site):
+    site.script(f"{NEW}; INSERT INTO t (at) VALUES ('2027-03-01T12:00:00+09:00'), (NULL)")
+    site.batch(lambda b: b.alter_column("at", type_=sa.TIMESTAMP), recreate="always")
+    site.batch(recreate="always", copy_from=COPY)
+    assert not is_uniform(site)
+    for _ in range(2):
+        site.offline(recreate="always", copy_from=COPY)
+        assert is_uniform(site)
+        assert site.rows("SELECT at || '' FROM t") == [("2027-03-01 03:00:00.000000",), (None,)]
+    site.batch(lambda b: b.alter_column("at", type_=sa.TIMESTAMP))
+    assert is_uniform(site)
+
+
 def test_a_conversion_marks_its_column_also_while_the_url_keeps_local_times(site, make_engine):
     site.script(OLD)
     site.engine = make_engine("&timezone=naive")
