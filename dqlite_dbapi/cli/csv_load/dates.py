@@ -1,10 +1,10 @@
-"""Reads the dates of a CSV file for a column of dates, and rewrites them as in ISO 8601."""
+"""Reads the dates and times of a CSV file."""
 
 from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, date, datetime, time
 
 #: The forms of ISO 8601 that SQLite and Python both read, and offsets as any program writes them.
 ISO = re.compile(
@@ -16,9 +16,11 @@ ORDERS = ("dmy", "mdy")
 _MONTHS = ("january", "february", "march", "april", "may", "june", "july", "august", "september",
            "october", "november", "december")  # fmt: skip
 _PART = r"([0-9]{1,4}|[a-z]{3,9})(?:st|nd|rd|th)?"
+_CLOCK = r"([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]{1,6}))?)?\s?([ap]m)?"
+_IS_CLOCK = re.compile(_CLOCK).fullmatch
 _WRITTEN = re.compile(
     rf"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?{_PART}([-/., ]+){_PART}[-/., ]+{_PART}"
-    r"(?:(?:,? +|t)([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]{1,6}))?)?\s?([ap]m)?)?"
+    rf"(?:(?:,? +|t){_CLOCK})?"
 ).fullmatch
 _YEAR_DIGITS = 4
 _NOON = 12
@@ -33,12 +35,9 @@ def readings(value: str, order: str | None = None) -> dict[str, datetime]:
     match = _WRITTEN(value.strip().lower())
     if match is None:
         return {}
-    first, separator, second, third, *clock, fraction, half = match.groups("")
-    hour, minute, seconds = (int(part or 0) for part in clock)
-    if half and hour > _NOON:
+    first, separator, second, third, *clock = match.groups("")
+    if (of_day := _time(*clock)) is None:
         return {}
-    if half:
-        hour = hour % _NOON + _NOON * (half == "pm")
 
     if len(first) == _YEAR_DIGITS and first.isdigit():
         parts = [(first, second, third)] * 2
@@ -52,11 +51,39 @@ def readings(value: str, order: str | None = None) -> dict[str, datetime]:
         parts = [(third, second, first), (third, first, second)]
 
     found = {}
-    time = (hour, minute, seconds, int(fraction.ljust(6, "0")))
     for each, (year, month, day) in zip(ORDERS, parts, strict=True):
         with suppress(ValueError):
-            found[each] = datetime(int(year), _month(month), int(day), *time)
+            found[each] = datetime.combine(date(int(year), _month(month), int(day)), of_day)
     return found
+
+
+def in_utc(value: str) -> datetime | None:
+    """Return a time of ISO 8601 without a zone: in UTC if it has an offset. None if it is none."""
+    if (iso := ISO(value)) is None:
+        return None
+    offset = iso["offset"] or ""
+    text = value.removesuffix(offset) + offset.strip().replace("UTC", "Z")
+    with suppress(ValueError, OverflowError):
+        moment = datetime.fromisoformat(text)
+        return moment.astimezone(UTC).replace(tzinfo=None) if offset else moment
+    return None
+
+
+def time_of_day(value: str) -> time | None:
+    """Return what a value such as `9:30` or `9:30:15 PM` means; None if it is no time of day."""
+    match = _IS_CLOCK(value.strip().lower())
+    return match and _time(*match.groups(""))
+
+
+def _time(hours: str, minutes: str, seconds: str, fraction: str, half: str) -> time | None:
+    hour = int(hours or 0)
+    if half and hour > _NOON:
+        return None
+    if half:
+        hour = hour % _NOON + _NOON * (half == "pm")
+    with suppress(ValueError):
+        return time(hour, int(minutes or 0), int(seconds or 0), int(fraction.ljust(6, "0")))
+    return None
 
 
 def _month(text: str) -> int:

@@ -221,13 +221,14 @@ class ColumnStats:
         self.rounded: str | None = None  #: the first number that no type for numbers has
         self.word: str | None = None  #: the first word that is not like a code
         self.has_other_words = False  #: whether any other value is not a number
+        self._may_be_boolean = True  # whether no value has been another word than true and false
         #: For the part before the point: the fewest decimals, and the longest that end with a zero.
         self._versions: dict[str, tuple[int, str]] | None = {}
 
     def add(self, values: Sequence[str]) -> None:
         """Count more values. Batches of a thousand are faster than single values."""
         counts = self._counts
-        is_text = counts[Form.WORDS] > _MAX_WORDS and not self.is_numeric
+        is_text = counts[Form.WORDS] > _MAX_WORDS and not (self.is_numeric or self.is_boolean)
         if is_text and not self._converts:
             return
 
@@ -239,6 +240,8 @@ class ColumnStats:
             counts[form] += count
             self.first.setdefault(form, value)
             self._add_example(value, form)
+            if form is Form.WORDS and value.strip().lower() not in ("true", "false"):
+                self._may_be_boolean = False
 
         # The remaining values are plain numbers, so each point among them is one fraction.
         if not is_text:
@@ -287,6 +290,11 @@ class ColumnStats:
     def is_empty(self) -> bool:
         """Whether the column has no values."""
         return self._counts.total() == self._counts[Form.MISSING]
+
+    @property
+    def is_boolean(self) -> bool:
+        """Whether the column has values, and all of them are `true` or `false`."""
+        return self._may_be_boolean and set(+self._counts) - {Form.MISSING} == {Form.WORDS}
 
     @property
     def is_numeric(self) -> bool:

@@ -7,7 +7,14 @@ from collections.abc import Sequence
 
 from dqlite_dbapi.cli.csv_load.columns import Column
 from dqlite_dbapi.cli.csv_load.declared_types import Values
-from dqlite_dbapi.cli.csv_load.inference import ColumnStats, Form, as_blob, as_numbers, is_missing
+from dqlite_dbapi.cli.csv_load.inference import (
+    ColumnStats,
+    Form,
+    as_blob,
+    as_boolean,
+    as_numbers,
+    is_missing,
+)
 from dqlite_dbapi.cli.csv_load.notices import Notice, as_null, as_written, type_option
 from dqlite_dbapi.cli.csv_load.spelling import Spelling, Trait, rewritten
 
@@ -37,7 +44,8 @@ class Numbers(Values):
     @property
     def kind(self) -> str:
         """The column's type, or one that fits its values."""
-        return self._declared or self.stats.inferred
+        is_boolean = self._is_new and self.stats.is_boolean
+        return self._declared or ("BOOLEAN" if is_boolean else self.stats.inferred)
 
     def add(self, texts: Sequence[str]) -> None:
         """See `Values`."""
@@ -223,8 +231,8 @@ class Numbers(Values):
             return [None if t in missing else t for t in texts] if missing & {*texts} else texts
 
         values: Sequence[object]
-        if kind == "BLOB":
-            values = list(map(as_blob, texts))
+        if kind in ("BLOB", "BOOLEAN"):
+            values = list(map(as_blob if kind == "BLOB" else as_boolean, texts))
         else:
             literals = rewritten(texts, self._sign) if self.rewrites else texts
             values = as_numbers(literals, is_typed=self._is_new or self.column.converts)

@@ -158,9 +158,7 @@ class CsvFile:
         self._quoting: Any = csv.QUOTE_NONE if has_quotes is False else csv.QUOTE_MINIMAL
         self.repeated: list[str] | None = None  #: the header, which is left out if it comes again
         self.drops_totals = False  #: whether rows that say Total are left out
-        self.has_header = True  #: if not, a first line of only separators is a row
         self._left_out = 0  # the number of rows that are left out
-        self._empty = 0  # the number of rows that have only separators
 
         with opened_text(path, encoding) as file:
             for _ in islice(file, skip):
@@ -217,7 +215,7 @@ class CsvFile:
             raise click.ClickException(f"{self.path} is an SQL script; give it a name *.sql")
 
     def notes(self) -> list[str]:
-        """Return notes on the rows that are left out or empty, after all were read."""
+        """Return notes on the rows that are left out, after all were read."""
         notes = []
         if self._left_out:
             rows = islice(self._all_rows(), 1, None)
@@ -228,9 +226,6 @@ class CsvFile:
                 notes.append(f"line {line} is left out as a {what}; to keep it, use {option}")
         if self._left_out > _MAX_NOTES:
             notes.append(f"{self._left_out - _MAX_NOTES} more such lines are left out")
-        if self._empty:
-            line = next(row.line for row in self._all_rows() if not any(row.values))
-            notes.append(f"{self._empty} of the stored rows have no values, first in line {line}")
         return notes
 
     def doubt_of_quotes(self) -> str | None:
@@ -270,7 +265,7 @@ class CsvFile:
         self._kept = keep
 
     def rows(self, purpose: str) -> RowReader:
-        """Return a reader of all rows, without empty lines.
+        """Return a reader of all rows, without the lines that have no value.
 
         `purpose`: what is done with them, for the progress. The reader raises `ClickException` for
         a line that is wrong.
@@ -284,7 +279,7 @@ class CsvFile:
             reader = self._reader(lines)
             width = 0
             rows = [[""]]
-            left_out = empty = 0
+            left_out = 0
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
                 is_valid = True
@@ -302,8 +297,8 @@ class CsvFile:
 
                 cleaned = rows
                 is_first = not width
-                if not width or set(map(len, rows)) != {width}:
-                    cleaned = [row for row in rows if self._is_row(row, width)]
+                if not (width and set(map(len, rows)) == {width} and _have_values(rows)):
+                    cleaned = [row for row in rows if _is_row(row, width)]
                     width = width or len(next(iter(cleaned), ()))
                     cleaned = [self._fit_width(row, width) for row in cleaned]
                     is_valid = is_valid and all(len(row) == width for row in cleaned)
@@ -322,14 +317,8 @@ class CsvFile:
                     left_out += len(cleaned) - len(head) - len(rest)
                     cleaned = head + rest
                 if cleaned:
-                    empty += cleaned.count([""] * len(cleaned[0])) if width > 1 else 0
                     yield cleaned
-            self._left_out, self._empty = left_out, empty
-
-    def _is_row(self, values: list[str], width: int) -> bool:
-        """Whether a line belongs to the table. `width`: of the first line, or 0 up to that."""
-        is_above = not width and self.has_header
-        return bool(values) and not _is_blank(values, width, is_above=is_above)
+            self._left_out = left_out
 
     def _is_left_out(self, values: list[str]) -> bool:
         """Whether a row repeats the header, or has totals."""
@@ -377,7 +366,7 @@ class CsvFile:
             first = 0
             with self._with_line_number(lambda: begin):
                 for values in reader:
-                    if self._is_row(values, width):
+                    if _is_row(values, width):
                         if not width:
                             width = len(values)
                             first = begin
@@ -453,7 +442,7 @@ def _widths(lines: Iterable[str], separator: str, quoting: Any) -> list[int]:
         reader = csv.reader(
             lines, delimiter=separator, skipinitialspace=True, strict=True, quoting=quoting
         )
-        rows = (row for row in reader if row and not _is_blank(row, 0, is_above=True))
+        rows = (row for row in reader if _is_row(row, 0))
         widths.extend(map(len, islice(rows, _SAMPLE_ROWS)))
     return widths
 
@@ -470,6 +459,13 @@ def _is_uniform(widths: list[int]) -> bool:
     return len(set(widths)) == 1
 
 
-def _is_blank(values: list[str], width: int, *, is_above: bool) -> bool:
-    """Whether a line has only blanks, or no value above the table. One column may have blanks."""
-    return (len(values) == 1 != width or is_above) and not "".join(values).strip()
+def _is_row(values: list[str], width: int) -> bool:
+    """Whether a line belongs to the table. `width`: of the first line, or 0 up to that.
+
+    A line without values does not, such as a spreadsheet's cleared row. One column may have blanks.
+    """
+    return bool(values) and (width == 1 or _have_values([values]))
+
+
+def _have_values(rows: list[list[str]]) -> bool:
+    return all(map(str.strip, map("".join, rows)))

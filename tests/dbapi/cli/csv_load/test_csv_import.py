@@ -76,18 +76,9 @@ def test_long_value_is_loaded_and_invalid_utf8_is_refused(run, url, tmp_path):
     assert read(url, "SELECT length(word) FROM word") == [(200_000,)]
 
 
-def test_rows_of_separators_only_are_stored_with_a_note(run, url, tmp_path):
-    """`sql --format csv` writes a row of NULLs so, and spreadsheets what lies below a table."""
-    file = tmp_path / "town.csv"
-    file.write_text("name,size\nBonn,3\n,\n,\n", encoding="utf-8")
-    done = run("load", url, file)
-    assert "2 of the stored rows have no values, first in line 3" in done.stderr
-    assert read(url, "SELECT count(*) FROM town") == [(3,)]
-
-
-def test_exported_rows_of_nulls_are_loaded_back(run, url, tmp_path):
-    rows = [(None, None), (1, 2), (None, None)]
-    query = "SELECT NULL AS a, NULL AS b UNION ALL SELECT 1, 2 UNION ALL SELECT NULL, NULL"
+def test_exported_nulls_are_loaded_back_beside_a_value(run, url, tmp_path):
+    rows = [(None, 1), (2, None)]
+    query = "SELECT NULL AS a, 1 AS b UNION ALL SELECT 2, NULL UNION ALL SELECT NULL, NULL"
     file = tmp_path / "copy.csv"
     file.write_bytes(run("sql", url, query, "--format", "csv").stdout_bytes)
     for options in ([], [], ["--skip", 1]):  # into a new table, and into one that is there

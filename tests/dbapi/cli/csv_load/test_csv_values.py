@@ -441,7 +441,7 @@ def test_titles_totals_and_repeated_headers_are_left_out(load, url, text, column
 
 def test_nothing_is_taken_for_a_title_below_the_skipped_lines(load, url):
     load("a,b\nAl,\n,\nBo,30\n", "--skip", 1, columns="a TEXT, b INTEGER")
-    assert stored(url) == ["Al", "", "Bo"]
+    assert stored(url) == ["Al", "Bo"]
 
 
 @pytest.mark.parametrize("header", ["land,2019,2020", "land,x,2026-03-14", "# of rooms,size,x"])
@@ -581,3 +581,64 @@ def test_memory_does_not_grow_with_the_file(tmp_path, monkeypatch):
         read_all(large)
         with pytest.raises(click.ClickException, match=r"line 2: .* never closed"):
             read_all(unclosed)
+
+
+UNIFORM = "n, at /* UTC */ /* uniform */ DATETIME"
+
+
+def test_a_uniform_column_gets_each_time_in_utc(load, url):
+    times = [
+        "2026-03-14T08:00:00",
+        "2026-03-14T08:00Z",
+        "2026-03-14 10:00:00+02",
+        "14.03.2026 8:00",
+    ]
+    times += ["2026-03-14 03:00:00.0000001 -0500", "2026-03-14 08:00:00 UTC"]
+    assert not load("n,at\n" + "".join(f"1,{each}\n" for each in times), columns=UNIFORM)
+    assert read(url, "SELECT +at FROM t") == [("2026-03-14 08:00:00.000000",)] * len(times)
+    load("n,at\n1,2026-03-14\n2,\n", columns=UNIFORM)
+    assert read(url, "SELECT +at FROM t") == [("2026-03-14 00:00:00.000000",), (None,)]
+
+
+@pytest.mark.parametrize(
+    "value", ["1773475200", "2026-02-30T08:00Z", "2026-03-14 08:00+99", "soon"]
+)
+def test_a_uniform_column_refuses_what_its_type_cannot_read(load, value):
+    said = load(f"n,at\n1,{value}\n", columns=UNIFORM, status=exit_status.FAILED)
+    assert f"{value!r} in line 2" in said
+
+
+def test_a_time_of_day_is_stored_as_sqlalchemy_reads_it(load, url):
+    load("n,at\n1,9:30\n2,9:30:15 PM\n3,\n", columns="n, at TIME")
+    assert read(url, "SELECT at FROM t") == [("09:30:00.000000",), ("21:30:15.000000",), (None,)]
+    load("n,at\n1,09:30:00\n", columns="n, at TIME")
+    assert read(url, "SELECT at FROM t") == [("09:30:00",)]
+    said = load("n,at\n1,25:30\n", columns="n, at TIME", status=exit_status.FAILED)
+    assert "--type at=TEXT" in said
+
+
+@pytest.mark.parametrize(("other", "empty"), [("a" * 32, None), ("a name", "")])
+def test_an_empty_uuid_is_null(load, url, other, empty):
+    load(f"n,key\n1,\n2,{other}\n", columns="n, key CHAR(32)")
+    assert read(url, "SELECT key FROM t") == [(empty,), (other,)]
+
+
+def test_an_empty_value_that_an_enum_cannot_read_gets_a_note(load):
+    assert "--null ''" in load("n,state\n1,\n", columns="n, state VARCHAR(4)")
+    assert not load("n,state\n1,\n", "--null", "", columns="n, state VARCHAR(4)")
+
+
+@pytest.mark.parametrize("options", [(), ("--no-header",)])
+def test_a_row_without_values_takes_no_key(load, url, options):
+    rows = ",\n1,Ada\n,\n , \n2,Ben\n,\n"
+    text = rows if options else f"id,name\n{rows}"
+    assert not load(text, *options, columns="id INTEGER PRIMARY KEY, name TEXT NOT NULL")
+    assert read(url, "SELECT * FROM t") == [(1, "Ada"), (2, "Ben")]
+
+
+@pytest.mark.parametrize(("last", "kind"), [("", "BOOLEAN"), ("maybe", "TEXT")])
+def test_a_new_column_of_only_true_and_false_is_boolean(load, url, last, kind):
+    load("n,paid\n" + "1,true\n2,FALSE\n" * 1000 + f"3,{last}\n")
+    assert read(url, "SELECT type FROM pragma_table_info('t') WHERE name = 'paid'") == [(kind,)]
+    paid = read(url, "SELECT count(*) FROM t WHERE paid")
+    assert paid == [(1000 if kind == "BOOLEAN" else 0,)]
