@@ -7,6 +7,7 @@ from contextlib import closing
 from urllib.parse import quote
 
 import pytest
+import sqlalchemy as sa
 
 import dqlite_dbapi
 from dqlite_dbapi import Client
@@ -126,11 +127,44 @@ def test_a_check_that_is_already_rounded_is_not_named(write, steps):
     assert steps() == ({}, [])
 
 
+def test_times_of_0_8_0_are_named(write, steps):
+    write("CREATE TABLE log (at /* UTC */ DATETIME, seen /* UTC */ /* uniform */ DATETIME)")
+    found, advised = steps()
+    assert (list(found), advised) == (["times in several spellings"], [])
+    assert re.match(r'"log" \("at"\)\. .*respell_times', found["times in several spellings"])
+
+
+def test_amounts_that_are_not_rounded_are_named_until_the_remedy_has_run(
+    write, steps, cluster, database
+):
+    write("""
+        CREATE TABLE bill (paid NUMERIC(10, 2), total DECIMAL(10, 2), rate NUMERIC, n INTEGER);
+        INSERT INTO bill VALUES (0.1 + 0.2, 10.79, 0.1 + 0.2, 1.5), (0.475, 'none', NULL, 1)
+    """)
+    found, advised = steps()
+    assert (list(found), advised) == (["amounts that are not rounded"], [])
+    assert found["amounts that are not rounded"].startswith('"bill" ("paid"). ')
+
+    bill = sa.table("bill", sa.column("paid", sa.Numeric(10, 2)))
+    engine = sa.create_engine(f"dqlite://{cluster.addresses[0]}/{database}")
+    with engine.begin() as connection:
+        connection.execute(sa.update(bill).values(paid=bill.c.paid))
+    engine.dispose()
+    assert steps() == ({}, [])
+
+
+def test_only_the_first_rows_are_searched_for_amounts(write, steps, monkeypatch):
+    monkeypatch.setattr(upgrade_steps, "MOST_ROWS", 1)
+    write("CREATE TABLE bill (paid NUMERIC(10, 2)); INSERT INTO bill VALUES (1), (2), (0.475)")
+    assert list(steps()[0]) == ["not searched for such amounts"]
+
+
 def test_tables_that_need_nothing_are_not_named(write, steps, url):
     write(
         """
         CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL PRIMARY KEY);
-        CREATE TABLE new (id INTEGER, at /* UTC */ DATETIME, PRIMARY KEY (id AUTOINCREMENT));
+        CREATE TABLE new (
+            id INTEGER, at /* UTC */ /* uniform */ DATETIME, PRIMARY KEY (id AUTOINCREMENT));
         CREATE TABLE heir (id INTEGER PRIMARY KEY REFERENCES NEW, boss REFERENCES heir);
         CREATE TABLE pair (a INTEGER, b INTEGER, PRIMARY KEY (a, b), CHECK (a + b > 0));
         CREATE TABLE bare (id INTEGER PRIMARY KEY) WITHOUT ROWID;
