@@ -304,6 +304,11 @@ _elements = import_module("sqlalchemy.sql.elements")
 has_variants: Callable[[TypeEngine[Any]], object] = attrgetter("_variant_mapping")
 
 
+def json_deserializer(dialect: Any) -> object:
+    """Return the `json_deserializer` that the program has given to its engine, or None."""
+    return dialect._json_deserializer
+
+
 def storage_format(type_: object) -> str | None:
     """Return the format in which one of SQLite's types stores a date or time; None for others."""
     return getattr(type_, "_storage_format", None)

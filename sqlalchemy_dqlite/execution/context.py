@@ -17,6 +17,7 @@ from ..common import internals
 from ..common.driver_calls import driver_connection
 from ..compiler.constructs.typed_sql import sum_refusal
 from ..compiler.statement import DqliteCompiler
+from ..types.enums import remembering
 from ..types.times import UNKNOWN_ZONE
 from .steps.index_constants import IndexConstants
 from .steps.rounded_results import RoundedResults, with_places
@@ -113,7 +114,8 @@ class ExecutionContext(SQLiteExecutionContext):
         """Return what converts a column of the result. Times of an unknown zone stay naive."""
         if self._times and self._times.is_naive(colname):
             coltype = UNKNOWN_ZONE
-        return super().get_result_processor(with_places(self, type_), colname, coltype)
+        read = super().get_result_processor(with_places(self, type_), colname, coltype)
+        return read and remembering(type_.dialect_impl(self.dialect), read)
 
     def fetchall_for_returning(self, cursor: CursorArg) -> list[Any]:
         """Fetch what a multi-row INSERT ... RETURNING gives; SQLAlchemy then sorts it by key.

@@ -80,7 +80,7 @@ def _storing(type_: types.TypeEngine[Any], dialect: Dialect) -> Processor:
         if isinstance(stored, types.Float):
             return float(value)
         if isinstance(stored, ExactNumeric):
-            return for_column("an item of an ARRAY", stored, value)
+            return for_column("an item of an ARRAY", stored)(value)
         if isinstance(stored, BINARY):
             return bytes(value).hex()
         return (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections import ChainMap
 from collections.abc import Callable
@@ -27,6 +28,7 @@ _Processor = Callable[[Any], Any]
 #: The types that store bytes.
 BINARY = (types.LargeBinary, types.BINARY, types.VARBINARY)
 _JSON_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?")
+_decode = json.JSONDecoder().raw_decode
 
 
 class _Json(sqlite.JSON):
@@ -48,7 +50,19 @@ class _Json(sqlite.JSON):
     def result_processor(self, dialect: DialectArg, coltype: object) -> _Processor:
         """Return the function that parses a stored document."""
         parse: Any = super().result_processor(dialect, coltype)
-        return lambda value: value if isinstance(value, int | float) else parse(value)
+        is_usual = internals.json_deserializer(dialect) is None
+
+        def read(value: Any) -> object:
+            if type(value) is str and is_usual:  # `json.loads` takes twice as long
+                try:
+                    document, end = _decode(value)
+                    if end == len(value):
+                        return document
+                except ValueError:  # as for a blank before it
+                    pass
+            return value if isinstance(value, int | float) else parse(value)
+
+        return read
 
 
 class _JsonIndex(JSONIndexType):

@@ -31,6 +31,9 @@ class _Nearest(float):
     exact: Decimal
 
 
+_USUAL = frozenset({Decimal, float, _Nearest})
+
+
 class ExactNumeric(types.Numeric[Any]):
     """Passes integers as they are, and reads a float as the decimal that it stands for."""
 
@@ -43,7 +46,7 @@ class ExactNumeric(types.Numeric[Any]):
         if not self.asdecimal:
             return None
         places = self.scale if self.decimal_return_scale is None else self.decimal_return_scale
-        return lambda value: None if value is None else _as_stored(_decimal(value), places)
+        return _reader(places, _as_stored)
 
 
 class ComputedNumeric(ExactNumeric):
@@ -54,8 +57,30 @@ class ComputedNumeric(ExactNumeric):
 
     def result_processor(self, dialect: object, coltype: object) -> Processor:
         """Return the function that converts a number, or the text of a long one."""
-        places = self.scale or 0
-        return lambda value: None if value is None else _padded(_decimal(value), places)
+        return _reader(self.scale or 0, _padded)
+
+
+def _reader(scale: int | None, fit: Callable[[Decimal, Any], Decimal]) -> Processor:
+    """Return what reads a number. Most are the nearest float to a short decimal of that scale."""
+    places = DEFAULT_PLACES if scale is None else scale
+    factor, limit = _factor_and_limit(places, _SAFE_DIGITS)
+    multiply, unit = _EXACT.multiply, _unit(places)
+
+    def read(value: Any) -> Decimal | None:
+        if (type(value) is float or type(value) is int) and abs(value) < limit:
+            units = round(value * factor)
+            if units / factor == value:
+                return multiply(units, unit)
+        return None if value is None else fit(_decimal(value), scale)
+
+    return read
+
+
+def _factor_and_limit(scale: int | None, digits: int) -> tuple[int, float]:
+    """Return 10**scale, and the size below which a float keeps all digits; 0 if none does."""
+    if scale is None or not 0 <= scale <= _SAFE_DIGITS:
+        return 1, 0
+    return 10**scale, 10.0 ** (min(digits, _SAFE_DIGITS) - scale)
 
 
 def is_decimal_type(type_: object) -> bool:
@@ -100,20 +125,35 @@ def has_scale(number: float, scale: int) -> bool:
     return is_short and round(number, scale) == number
 
 
-def for_column(column: str, type_: Any, given: Any) -> object:
-    """Round a parameter to its column's scale. Raises `DataError` if the column cannot keep it."""
+def in_turn(first: Processor | None, second: Processor) -> Processor:
+    """Return what passes a parameter to its type's processor, and then to one of this module."""
+    if first is None or (first is _converted and second is not as_operand):  # it converts too
+        return second
+    return lambda value: second(first(value))
+
+
+def for_column(column: str, type_: Any) -> Processor:
+    """Return what rounds a parameter to its column's scale, or raises `DataError`."""
+    factor, limit = _factor_and_limit(scale_of(type_), type_.precision)
+
+    def convert(given: Any) -> object:
+        if type(given) in _USUAL or (type(given) is int and abs(given) < limit):
+            number = float(given)
+            if abs(number) < limit and round(number * factor) / factor == number:
+                is_whole = number.is_integer() and not isinstance(given, float)
+                return int(number) if is_whole else number
+        return _rounded_for(column, type_, given)
+
+    return convert
+
+
+def _rounded_for(column: str, type_: Any, given: Any) -> object:
     number, scale = _converted(given), scale_of(type_)
     if scale is None and isinstance(number, _Nearest) and _is_endless(number):
         return float(number)
     is_exact = not isinstance(number, float) or isinstance(number, _Nearest)
     if number is None or (not is_exact and (scale is None or isnan(number))):
         return number  # a float has no digits to lose, and its NaN stands for NULL
-    if (
-        scale is not None
-        and round(number, scale) == number
-        and abs(number) < 10.0 ** (min(type_.precision, _SAFE_DIGITS) - scale)
-    ):  # the usual case, and four times as fast
-        return float(number) if isinstance(number, float) else number
 
     value = number.exact if isinstance(number, _Nearest) else _decimal(number)
     if not is_exact and type_.asdecimal and abs(number) < _LARGE:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 _Processor = Callable[[Any], Any]
 #: Stands for the driver's type of a result column whose times are in an unknown zone.
 UNKNOWN_ZONE = object()
+_LENGTH = len("2024-03-01 13:00:00.000000")
+_AS_THEY_ARE = (None, UTC)
 
 
 class OffsetTime(str):
@@ -44,14 +46,20 @@ class DateTime(sqlite.DATETIME):
         is_iso = has_iso_format(self)
         zone, takes_texts = dialect.timezone, meaning_of(dialect).translates_expressions
 
+        def spell(value: Any) -> Any:
+            if type(value) is datetime and is_iso:  # the same text, in half the time
+                return value.isoformat(" ", "microseconds")[:_LENGTH]
+            return store(value)
+
         def process(value: Any) -> object:
-            if type(value) is datetime and value.tzinfo is None and is_iso:
-                return value.isoformat(" ", "microseconds")  # the same text, in half the time
+            if type(value) is datetime and value.tzinfo in _AS_THEY_ARE and is_iso:
+                return value.isoformat(" ", "microseconds")[:_LENGTH]
             if takes_texts and isinstance(value, str):
                 value = parse_time(value, self)
+            utc = spell(value.astimezone(UTC) if is_aware(value) else value)
             if zone == "utc" or not has_other_zone(value):
-                return store(naive_utc(value))
-            utc, local = store(naive_utc(value)), store(value)
+                return utc
+            local = spell(value)
             text = OffsetTime(local if zone == "naive" else utc)  # as a literal
             text.utc, text.local = utc, local
             return text
@@ -67,9 +75,20 @@ class DateTime(sqlite.DATETIME):
             return parse(value) if isinstance(value, str) else value
 
         read = parse_text if dialect.native_datetime else parse
-        if self.timezone and dialect.timezone != "naive" and coltype is not UNKNOWN_ZONE:
-            return lambda value: _aware_utc(read(value))
-        return read
+        if not self.timezone or dialect.timezone == "naive" or coltype is UNKNOWN_ZONE:
+            return read
+        from_iso = datetime.fromisoformat
+        is_iso = parse is sqlite.DATETIME().result_processor(dialect, coltype)  # type: ignore[no-untyped-call]
+
+        def read_aware(value: Any) -> object:
+            if type(value) is str and len(value) == _LENGTH and is_iso:
+                try:
+                    return from_iso(value + "Z")
+                except ValueError:  # it has an offset, or is no time
+                    pass
+            return _aware_utc(read(value))
+
+        return read_aware
 
 
 class Timestamp(DateTime):

@@ -6,7 +6,6 @@ The member rounds what SQL computes. Plain values are rounded here, so they need
 from __future__ import annotations
 
 import re
-from functools import partial
 from typing import Any
 
 from sqlalchemy import BinaryExpression, BindParameter, ColumnClause, Null, types
@@ -171,7 +170,7 @@ def _conversion_of(scope: Scope, parameter: Element) -> Processor | None:
 
 def _conversion(scope: Scope, column: Element) -> Processor | None:
     type_ = scope.inference.decimal_type(column)
-    return type_ and partial(for_column, f"{column.table.name}.{column.name}", type_)
+    return type_ and for_column(f"{column.table.name}.{column.name}", type_)
 
 
 def _is_whole(value: Element) -> bool:
