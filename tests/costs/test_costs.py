@@ -14,6 +14,8 @@
 | `compared_rows` | rows of the tables that `undo` compares |
 | `tokens` | tokens that the client makes of SQL text |
 | `definition_scans` | passes over all clauses of a table's definition |
+| `sql_length` | characters of a compiled statement |
+| `compiler_calls` | calls of the dialect's functions while it is compiled |
 | `buffer_bytes` | a member's buffers for large messages |
 | `cache_bytes` | the size to which SQLite's own cache of a connection may grow |
 
@@ -31,6 +33,7 @@ from sqlalchemy.util.concurrency import greenlet_spawn
 
 from tests.costs.jobs import (
     commands,
+    compiling,
     databases,
     followers,
     loads,
@@ -160,6 +163,13 @@ COSTS_IN_MEMBERS = [
     Cost(parsing.different_updates_in_a_migration, (10, 100), tokens=linear(20)),
     Cost(parsing.equal_updates_in_a_migration, (10, 100), tokens=flat(0)),
     Cost(parsing.insert_rows_with_nulls, DUMPS, tokens=linear(0.01, plus=10)),
+
+    # Compiling, at two depths and two widths
+    Cost(compiling.chained_ctes, (2, 8), sql_length=linear(200, plus=200), compiler_calls=linear(750, plus=300)),
+    Cost(compiling.nested_amounts, (2, 8), sql_length=linear(60, plus=100), compiler_calls=linear(300, plus=400)),
+    Cost(compiling.nested_extremes_of_times, (2, 4), sql_length=linear(13_000), compiler_calls=linear(200, plus=300)),
+    Cost(compiling.many_sums, (12, 120), sql_length=linear(130), compiler_calls=linear(500)),
+    Cost(compiling.many_times, (12, 120), sql_length=linear(1500), compiler_calls=linear(280)),
 ]
 # fmt: on
 

@@ -87,10 +87,13 @@ def is_typed_sql(element: Element) -> bool:
 
 def unrounded_parts(element: Element) -> Iterator[Element]:
     """Yield an expression and its parts, without those whose last digits are rounded off."""
-    for source in sources_of(element):
-        yield source
-        for each in () if is_rounded(source) else inputs_of(source):
-            yield from unrounded_parts(each)
+    pending, seen = [element], set()  # a chain of subqueries may use a part in many ways
+    while pending:
+        for source in sources_of(pending.pop()):
+            if source not in seen:
+                seen.add(source)
+                yield source
+                pending += () if is_rounded(source) else inputs_of(source)
 
 
 def has_quotient(element: Element) -> bool:

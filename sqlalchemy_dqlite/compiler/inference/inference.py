@@ -90,7 +90,7 @@ _RESULTS = {
 _ORDERS = {"+": (DATE, INTEGER, DATETIME, TIME, UNTYPED, *Kind), "*": (INTERVAL, *Kind)}
 
 
-def _remembered[T](method: Callable[[Inference, Element], T]) -> Callable[[Inference, Element], T]:
+def remembered[T](method: Callable[[Inference, Element], T]) -> Callable[[Inference, Element], T]:
     """Answer once for each element: a chain of subqueries may use it in many ways."""
 
     @wraps(method)
@@ -116,7 +116,7 @@ class Inference:
         """Return what an expression's value stands for."""
         return self.infer(element)[0]
 
-    @_remembered
+    @remembered
     def infer(self, element: Element) -> tuple[Kind, Type]:
         """Return the kind and the type of an expression. A type of the program's own stays."""
         declared = getattr(element, "type", types.NULLTYPE)
@@ -134,12 +134,12 @@ class Inference:
             return derived
         return given
 
-    @_remembered
+    @remembered
     def number(self, element: Element) -> Number:
         """Return how an expression computes."""
         return max(map(self._number, sources_of(element)))
 
-    @_remembered
+    @remembered
     def places(self, element: Element) -> int | None:
         """Return the most places that an exact value can have, if the types tell that."""
         found = [*map(self._places, sources_of(element))]
@@ -239,7 +239,7 @@ class Inference:
         same = (each for each in map(self.infer, parts) if each[0] is kind)
         return next(same, (kind, TIMES.get(kind, types.Integer())))
 
-    @_remembered
+    @remembered
     def computed(self, element: Element) -> Kind | None:
         """Return the kind of the result if an operator or aggregate computes with times."""
         operands = operands_of(element)

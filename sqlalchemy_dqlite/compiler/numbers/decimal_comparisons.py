@@ -130,18 +130,26 @@ def _stored_numbers(scope: Scope, value: Element, rows: str, scale: int) -> str:
     """Return a subquery that looks up the stored numbers which stand for the `column1` of rows."""
     (column,), preparer = sources_of(value), scope.compiler.preparer
     stored, item = f"stored.{preparer.quote(column.name)}", ANY_PLACES.format("items.column1")
-    # An item that no row has becomes a text. So NULL gives the same answers as with the list.
+    least = f"(SELECT min({stored}) FROM {preparer.format_table(column.table)} AS stored WHERE"  # noqa: S608
+    # It steps from one number to the next, however many rows have each. An item that no row has
+    # becomes a text. So NULL gives the same answers as with the list.
     return (
-        f"(SELECT iif({item} IS NULL, NULL, ifnull({stored}, '')) FROM {rows} AS items"  # noqa: S608
-        f" LEFT JOIN {preparer.format_table(column.table)} AS stored ON {stored} BETWEEN"
-        f" numeric_low({item}, {scale}) AND numeric_high({item}, {scale})"
-        f" WHERE {item} IS NOT {NO_ROW})"
+        "(WITH RECURSIVE dqlite_numbers(number, high) AS ("  # noqa: S608
+        f"SELECT {least} {stored} >= numeric_low({item}, {scale})), numeric_high({item}, {scale})"
+        f" FROM {rows} AS items WHERE {item} IS NOT {NO_ROW}"
+        f" UNION ALL SELECT {least} {stored} > dqlite_numbers.number), high"
+        " FROM dqlite_numbers WHERE number <= high)"
+        " SELECT iif(high IS NULL, NULL, iif(number <= high, number, '')) FROM dqlite_numbers)"
     )
 
 
 def _with_bounds(scope: Scope, value: Element, sign: str, bound: Element, scale: int) -> Parts:
     text = _as_in_index(scope, value) if is_computed(scope, value) else scope.operand(value)
     number = exact(scope, bound)
+    is_listed = sign == "=" and isinstance(bare(bound), BindParameter)
+    if is_listed and _is_indexed(value, among_others=True):
+        # Unlike a range, a list leaves the further columns of the index usable.
+        return text, "IN", _stored_numbers(scope, value, f"(VALUES ({number}))", scale), ""
     low, high = f"numeric_low({number}, {scale})", f"numeric_high({number}, {scale})"
     if sign == "IS":
         both_null = f" AND {text} NOTNULL AND {number} NOTNULL OR {text} ISNULL AND {number} ISNULL"
@@ -190,13 +198,16 @@ def _as_in_index(scope: Scope, value: Element, **options: bool) -> str:
     return scope.sql(bare(value), in_index=True, **options)
 
 
-def _is_indexed(value: Element) -> bool:
-    """Whether a value is the first column of an index that the metadata declares."""
+def _is_indexed(value: Element, *, among_others: bool = False) -> bool:
+    """Whether a value is the first column of an index that the metadata declares.
+
+    `among_others`: of one that has further columns.
+    """
     column, *others = sources_of(value)
     if others or not isinstance(value, Column) or not isinstance(column, Column):
         return False
     return any(
-        _first_of(each) is column.table.c.get(column.key)
+        _first_of(each) is column.table.c.get(column.key) and len(_keys_of(each)) > among_others
         for each in (
             *getattr(column.table, "indexes", ()),
             *getattr(column.table, "constraints", ()),
@@ -205,6 +216,10 @@ def _is_indexed(value: Element) -> bool:
     )
 
 
+def _keys_of(index: Index | PrimaryKeyConstraint | UniqueConstraint) -> list[Element]:
+    return list(index.expressions if isinstance(index, Index) else index.columns)
+
+
 def _first_of(index: Index | PrimaryKeyConstraint | UniqueConstraint) -> Element:
-    first = next(iter(index.expressions if isinstance(index, Index) else index.columns), None)
+    first = next(iter(_keys_of(index)), None)
     return first.element if isinstance(first, UnaryExpression) and first.modifier else first

@@ -39,6 +39,7 @@ from ..inference.decimal_kinds import (
     unrounded_parts,
 )
 from ..inference.elements import Element, bare, call_of, is_distinct, is_whole_number, typed_text
+from ..inference.inference import Inference, remembered
 from ..inference.kinds import FRACTION, Type
 from ..inference.scope import Scope
 from .plain_sql import ANY_PLACES
@@ -163,7 +164,7 @@ def _operand(scope: Scope, element: Element) -> str:
     compiler = scope.compiler
     if isinstance(element, ScalarSelect) and isinstance(element.element, Select):
         column = bare(next(iter(element.element.selected_columns), None))
-        if is_computed(scope, column) and _may_return_texts(element.element):
+        if is_computed(scope, column) and _may_return_texts(scope.inference, element.element):
             before, scope.notes.all_digits_of = scope.notes.all_digits_of, column
             text = scope.sql(element)
             scope.notes.all_digits_of = before
@@ -210,7 +211,8 @@ def result_type(scope: Scope, column: Element, guessed: Type) -> Type | None:
         return None
 
     value, stack = bare(column), scope.compiler.stack
-    if len(stack) == 1 and not has_quotient(value) and _may_return_texts(stack[0]["selectable"]):
+    is_outermost = len(stack) == 1 and not has_quotient(value)
+    if is_outermost and _may_return_texts(scope.inference, stack[0]["selectable"]):
         scope.notes.all_digits_of = value
     return _with_least_places(scope, column, used)
 
@@ -263,7 +265,8 @@ def _keeps_places(type_: Type) -> bool:
     return isinstance(type_, types.NullType | types.Integer)
 
 
-def _may_return_texts(query: Element) -> bool:
+@remembered
+def _may_return_texts(_inference: Inference, query: Element) -> bool:
     """Whether SQL neither compares a statement's columns, nor may refer to them by their names."""
     return not (internals.is_distinct(query) or any(map(_may_see_column, visitors.iterate(query))))
 

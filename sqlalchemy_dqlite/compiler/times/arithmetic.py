@@ -11,7 +11,7 @@ from sqlalchemy import ScalarSelect, types
 from sqlalchemy.exc import CompileError
 
 from ...types.colspecs import stored_type
-from ..inference.aggregates import aggregate
+from ..inference.aggregates import EXTREMES, aggregate, extreme
 from ..inference.elements import (
     ARITHMETIC,
     Element,
@@ -105,8 +105,9 @@ def microseconds(scope: Scope, element: Element) -> str:
     if name == "timezone" and arguments[1:]:
         fraction = remainder(microseconds(scope, arguments[1]), SECOND)
         return f"({epoch_seconds(scope, element)} * {SECOND} + {fraction})"
-    if name == "coalesce":  # else each level of nesting would multiply the SQL
-        return f"coalesce({', '.join(microseconds(scope, each) for each in arguments)})"
+    if arguments and name in ("coalesce", *EXTREMES):  # else nesting would multiply the SQL
+        values = [microseconds(scope, each) for each in arguments]
+        return extreme(name, values) if name in EXTREMES else f"coalesce({', '.join(values)})"
 
     text, kind = scope.operand(element), scope.kind(element)
     if kind is INTEGER:

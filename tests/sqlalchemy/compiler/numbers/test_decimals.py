@@ -355,6 +355,24 @@ def test_index_is_searched_on_either_side_and_only_where_it_begins(connection, p
     assert "stored" not in plan(select(table.c.id).where(table.c.paid.in_([1, 2])))
 
 
+@pytest.mark.parametrize("price", [THIRTY, D("0.301"), 3, D(4), None])
+def test_equal_amount_leaves_the_next_column_of_its_index_usable(connection, plan, price):
+    table = T.to_metadata(sa.MetaData())
+    sa.Index("pair", table.c.paid, table.c.n)
+    table.create(connection)
+    connection.exec_driver_sql(
+        "INSERT INTO t (id, paid, n) VALUES (1, 0.3, 2), (2, 0.1 + 0.2, 1), (3, 3, 1), (4, NULL, 1)"
+    )
+    # By `T`, which has no such index, the comparison is a range.
+    listed, ranged = (
+        one.c.paid == sa.bindparam("price", price, one.c.paid.type) for one in (table, T)
+    )
+    assert connection.execute(select(listed).order_by(table.c.id)).all() == (
+        connection.execute(each(ranged)).all()
+    )
+    assert "(paid=? AND n>?)" in plan(select(table.c.id).where(listed, table.c.n > 1))
+
+
 @pytest.mark.oldest
 def test_upgrade_step_cleans_a_column_with_many_places(connection):
     table = sa.Table("t", sa.MetaData(), balance := sa.Column("balance", sa.Numeric(38, 18)))
