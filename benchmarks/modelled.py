@@ -1,4 +1,4 @@
-"""The cases and the table of the workloads that others defined."""
+"""The cases and the tables of the workloads that others defined, and of typed rows."""
 
 from __future__ import annotations
 
@@ -7,6 +7,14 @@ from collections.abc import Sequence
 from benchmarks.emulation import Conditions
 from benchmarks.measurement import CONCURRENT, OURS, POSTGRES, Case, Summary, rate_cells
 
+_TYPED = {
+    f"modelled-typed-{way.lower()}-{work}-{rows}": Case(
+        f"{way}: {work} {rows:,}", f"invoices-{way.lower()}-{work}-{rows}", seconds=0.5
+    )
+    for way in ("Core", "ORM")
+    for work, sizes in (("read", (1, 100, 1000)), ("add", (1, 1000)))
+    for rows in sizes
+}
 #: By their keys for `--case`.
 CASES = {
     "modelled-techempower-single": Case("TechEmpower: one query", "techempower-single"),
@@ -22,6 +30,7 @@ CASES = {
     "modelled-tpcc-distant": Case(
         "TPC-C, round trips of 1 ms", "tpcc", Conditions(round_trip=0.001)
     ),
+    **_TYPED,
 }
 HEADS = (
     *("modelled on", "dqlite, a second", "PostgreSQL, a second", "ratio"),
@@ -30,7 +39,7 @@ HEADS = (
 
 
 def tables(summary: Summary) -> dict[str, tuple[Sequence[str], list[list[str]]]]:
-    """Heads and rows of the table, if it has any, by the name of its mark in a page."""
+    """Heads and rows of the tables that have any, by the names of their marks in a page."""
     rows = [
         [
             CASES[key].title + mode,
@@ -39,6 +48,12 @@ def tables(summary: Summary) -> dict[str, tuple[Sequence[str], list[list[str]]]]
         ]
         for key, sides in summary.items()
         for name, mode in ((OURS, ""), (CONCURRENT, ", `begin=concurrent`"))
-        if name in sides
+        if name in sides and key not in _TYPED
     ]
-    return {"modelled": (HEADS, rows)} if rows else {}
+    typed = [
+        [CASES[key].title, *rate_cells(sides[OURS], sides.get(POSTGRES))]
+        for key, sides in summary.items()
+        if OURS in sides and key in _TYPED
+    ]
+    every = {"modelled": (HEADS, rows), "typed": (("rows in a call", *HEADS[1:-1]), typed)}
+    return {name: table for name, table in every.items() if table[1]}

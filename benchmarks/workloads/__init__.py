@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from benchmarks.workloads import (
+    invoices,
     jobs,
     orders,
     pgbench,
@@ -49,6 +50,12 @@ _reads = partial(_pooled, commits=0)
 _inserts = partial(Workload, warm_up=10, processes=16)
 _queue = partial(Workload, jobs, warm_up=8, commits=2, processes=8)
 
+
+def _invoices(rows: int, *, by_orm: bool, writes: bool = False) -> Workload:
+    clerk = partial(invoices.Clerk, rows=rows, by_orm=by_orm, writes=writes)
+    return Workload(invoices, clerk, warm_up=20, commits=int(writes))
+
+
 WORKLOADS = {
     "techempower-single": _reads(techempower, techempower.single),
     "techempower-queries": _reads(techempower, techempower.queries),
@@ -70,4 +77,10 @@ WORKLOADS = {
     "sale": _inserts(sales, sales.Seller),
     "sale-concurrent": _inserts(sales, sales.Seller, options="begin=concurrent&ordered_keys=false"),
     "sale-batch": _inserts(sales, partial(sales.Seller, batches=True)),
+    **{
+        f"invoices-{way}-{work}-{rows}": _invoices(rows, by_orm=way == "orm", writes=work == "add")
+        for way in ("core", "orm")
+        for work, sizes in (("read", (1, 100, 1000)), ("add", (1, 1000)))
+        for rows in sizes
+    },
 }
