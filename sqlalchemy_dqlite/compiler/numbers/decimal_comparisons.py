@@ -108,7 +108,7 @@ def membership(scope: Scope, value: Element, sign: str, items: Element) -> str |
             named = f"SELECT NULL AS amount WHERE 0 UNION ALL SELECT * FROM {scope.sql(items)}"  # noqa: S608
             read = f"numeric_value(numeric_read(amount, {_scale(scope, items)}))"
             rows = f"(SELECT {read} AS column1 FROM ({named}))"  # noqa: S608
-            if sign == "IN" and scale and _is_indexed(value):
+            if sign == "IN" and scale and _is_searched(scope, value):
                 return f"{scope.operand(value)} IN {_stored_numbers(scope, value, rows, scale)}"
             return f"{nearest(scope, value)} {sign} {rows}"
         is_join = any(map(is_stored, sources_of(items)))
@@ -120,7 +120,7 @@ def membership(scope: Scope, value: Element, sign: str, items: Element) -> str |
     if not isinstance(items, BindParameter):
         listed = ", ".join(nearest(scope, each) for each in getattr(items, "clauses", ()))
         return f"{nearest(scope, value)} {sign} ({listed})" if listed else None
-    if sign == "IN" and items.expanding and _is_indexed(value):
+    if sign == "IN" and items.expanding and _is_searched(scope, value):
         rows = rows_of_list(scope, items)
         return f"{scope.operand(value)} IN {_stored_numbers(scope, value, rows, scale)}"
     return f"{nearest(scope, value)} {sign} {scope.sql(items)}"
@@ -147,7 +147,7 @@ def _with_bounds(scope: Scope, value: Element, sign: str, bound: Element, scale:
     text = _as_in_index(scope, value) if is_computed(scope, value) else scope.operand(value)
     number = exact(scope, bound)
     is_listed = sign == "=" and isinstance(bare(bound), BindParameter)
-    if is_listed and _is_indexed(value, among_others=True):
+    if is_listed and _is_searched(scope, value, among_others=True):
         # Unlike a range, a list leaves the further columns of the index usable.
         return text, "IN", _stored_numbers(scope, value, f"(VALUES ({number}))", scale), ""
     low, high = f"numeric_low({number}, {scale})", f"numeric_high({number}, {scale})"
@@ -163,7 +163,7 @@ def _rank(scope: Scope, value: Element) -> tuple[bool, bool, bool]:
     """Return how much a side gains from staying bare."""
     has_scale = bool(_scale(scope, value))
     is_plain = isinstance(value, ColumnClause) or (has_scale and is_computed(scope, value))
-    return is_plain, has_scale, _is_indexed(value)
+    return is_plain, has_scale, bool(_indexes_of(value))
 
 
 def _scale(scope: Scope, value: Element) -> int | None:
@@ -198,22 +198,39 @@ def _as_in_index(scope: Scope, value: Element, **options: bool) -> str:
     return scope.sql(bare(value), in_index=True, **options)
 
 
-def _is_indexed(value: Element, *, among_others: bool = False) -> bool:
-    """Whether a value is the first column of an index that the metadata declares.
+def _is_searched(scope: Scope, value: Element, *, among_others: bool = False) -> bool:
+    """Whether a condition chooses stored rows, and a whole index lists their values.
 
-    `among_others`: of one that has further columns.
+    RETURNING and an upsert see values that are not stored when a subquery lists them.
+    `among_others`: the index must have further columns.
     """
-    column, *others = sources_of(value)
-    if others or not isinstance(value, Column) or not isinstance(column, Column):
+    stack = scope.compiler.stack
+    is_upsert = stack and getattr(stack[-1]["selectable"], "is_insert", False)
+    if is_upsert or scope.options.get("within_columns_clause"):
         return False
     return any(
-        _first_of(each) is column.table.c.get(column.key) and len(_keys_of(each)) > among_others
+        len(_keys_of(index)) > among_others
+        and not any(
+            key.endswith("_where") and sql is not None for key, sql in index.dialect_kwargs.items()
+        )
+        for index in _indexes_of(value)
+    )
+
+
+def _indexes_of(value: Element) -> list[Element]:
+    """Return the indexes that the metadata declares, and whose first column is this value."""
+    column, *others = sources_of(value)
+    if others or not isinstance(value, Column) or not isinstance(column, Column):
+        return []
+    return [
+        each
         for each in (
             *getattr(column.table, "indexes", ()),
             *getattr(column.table, "constraints", ()),
         )
         if isinstance(each, Index | PrimaryKeyConstraint | UniqueConstraint)
-    )
+        and _first_of(each) is column.table.c.get(column.key)
+    ]
 
 
 def _keys_of(index: Index | PrimaryKeyConstraint | UniqueConstraint) -> list[Element]:

@@ -367,10 +367,33 @@ def test_equal_amount_leaves_the_next_column_of_its_index_usable(connection, pla
     listed, ranged = (
         one.c.paid == sa.bindparam("price", price, one.c.paid.type) for one in (table, T)
     )
-    assert connection.execute(select(listed).order_by(table.c.id)).all() == (
-        connection.execute(each(ranged)).all()
-    )
+    for wrap in (lambda condition: condition, lambda condition: condition.is_(None)):
+        found = connection.scalars(select(table.c.id).where(wrap(listed)).order_by(table.c.id))
+        assert found.all() == connection.scalars(ids(wrap(ranged))).all()
     assert "(paid=? AND n>?)" in plan(select(table.c.id).where(listed, table.c.n > 1))
+
+
+@pytest.mark.parametrize("is_two", [lambda paid: paid == 2, lambda paid: paid.in_([2])])
+def test_an_index_changes_no_answer_about_an_amount_that_is_being_written(connection, is_two):
+    table = T.to_metadata(sa.MetaData())
+    sa.Index("pair", table.c.paid, table.c.n)
+    table.create(connection)
+    rows = insert(table).values([{"id": 1, "paid": 1}, {"id": 2, "paid": 2}])
+    assert connection.scalars(rows.returning(is_two(table.c.paid))).all() == [False, True]
+    connection.execute(table.update().values(paid=1))
+    change = {"n": sa.case((is_two(rows.excluded.paid), 1), else_=0)}
+    upsert = rows.on_conflict_do_update(["id"], set_=change)
+    assert connection.scalars(upsert.returning(table.c.n)).all() == [0, 1]
+    update = table.update().values(paid=table.c.id).returning(is_two(table.c.paid))
+    assert sorted(connection.scalars(update)) == [False, True]
+
+
+def test_a_partial_index_does_not_list_amounts(connection, plan):
+    table = T.to_metadata(sa.MetaData())
+    sa.Index("some", table.c.paid, table.c.n, sqlite_where=table.c.n > 1)
+    table.create(connection)
+    for condition in (table.c.paid == 2, table.c.paid.in_([2])):
+        assert "stored" not in plan(select(table.c.id).where(condition))
 
 
 @pytest.mark.oldest
