@@ -90,7 +90,7 @@ def _key(sql: str) -> object:
     """Return what is equal for statements that differ only in their values."""
     names = scan(sql)
     # Without a list of columns, only the number of values tells that one was added.
-    return names, converts_zone(sql), hash(sql) if names.writes_all else None
+    return (names, hash(sql)) if names.writes_all or converts_zone(sql) else names
 
 
 class DefinitionCache:

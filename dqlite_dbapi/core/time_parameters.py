@@ -25,24 +25,22 @@ def spelled(
 
     Raises `DataError` for an aware time, if only some of these columns are uniform.
     """
-    if not columns.uniform or columns.are_converted:
+    if not columns.uniform:
         return values
     sent = list(values)
     for slot in slots:
         time: datetime = sent[slot]  # type: ignore[assignment]
+        has_place = columns.are_converted or not time.microsecond
+        comparison = comparisons_in(statement.encoded).get(slot) if has_place else None
+        if columns.are_converted and not (comparison and comparison.name in columns.plain_names):
+            continue  # it may meet a local time
         if columns.are_uniform:
-            text = utc_text(time)
             # Without its fraction, a lower bound also finds what CURRENT_TIMESTAMP has stored.
-            is_short = not time.microsecond and _is_lower_bound(statement, slot)
-            sent[slot] = text.removesuffix(".000000") if is_short else text
+            is_short = comparison and comparison.needs_short_time
+            sent[slot] = utc_text(time).removesuffix(".000000") if is_short else utc_text(time)
         elif time.tzinfo is not None:
             raise _refusal(slot, columns)
     return sent
-
-
-def _is_lower_bound(statement: Statement, slot: int) -> bool:
-    comparison = comparisons_in(statement.encoded).get(slot)
-    return comparison is not None and comparison.is_lower_bound
 
 
 def _refusal(slot: int, columns: TimeColumns) -> DataError:

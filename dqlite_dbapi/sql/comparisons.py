@@ -17,11 +17,13 @@ class Comparison(NamedTuple):
 
     name: str
     sign: str
+    #: Whether the other side is a call such as `datetime(at)`, whose time has no fraction.
+    is_cut: bool = False
 
     @property
-    def is_lower_bound(self) -> bool:
-        """Whether equal values count as lying above the parameter."""
-        return self.sign in ("<", ">=")
+    def needs_short_time(self) -> bool:
+        """Whether a full second has to lack its fraction, to meet a time that lacks it."""
+        return self.sign in ("<", ">=") or self.is_cut
 
 
 @lru_cache(maxsize=128)
@@ -30,7 +32,7 @@ def comparisons_in(encoded: bytes) -> dict[int, Comparison | None]:
     tokens = single_tokens(encoded.rstrip(b"\0").decode())
     found: dict[int, Comparison | None] = {}
     slots: dict[str, int] = {}
-    count = 0
+    count = start = 0
     for at, token in enumerate(tokens):
         if token.kind != "parameter":
             continue
@@ -39,20 +41,47 @@ def comparisons_in(encoded: bytes) -> dict[int, Comparison | None]:
         else:
             slot = slots.setdefault(token.text, count)
         count = max(count, slot + 1)
-        comparison = _comparison(tokens, at)
+        if tokens[at - 1].text != "," or tokens[at - 2].kind != "parameter":
+            start = at
+        comparison = _comparison(tokens, start, at)
         found[slot] = comparison if found.get(slot, comparison) == comparison else None
     return found
 
 
-def _comparison(tokens: Tokens, at: int) -> Comparison | None:
-    before, after = tokens[max(at - 3, 0) : at][::-1], tokens[at + 1 : at + 4]
-    if len(before) > 1 and before[0].upper == "BETWEEN":
-        return Comparison(before[1].name, ">=")
-    if (sign := _signs(before)) and len(sign) < len(before):
-        return Comparison(before[len(sign)].name, sign[::-1])
-    if (sign := _signs(after)) and len(sign) < len(after):
-        return Comparison(after[len(sign)].name, sign.translate(_MIRROR))
+def _comparison(tokens: Tokens, start: int, at: int) -> Comparison | None:
+    """`start`: the first of the parameters with which it stands in a list."""
+    words = [token.upper or token.text for token in tokens[max(start - 3, 0) : start]]
+    if words[-1:] == ["BETWEEN"]:
+        return _with_left(tokens, start - 2, ">=")
+    if words[::2] == ["BETWEEN", "AND"]:
+        return _with_left(tokens, start - 4, "<=")
+    if words[-2:] == ["IN", "("]:
+        return _with_left(tokens, start - 3, "=")
+    if sign := _signs(tokens[max(at - 2, 0) : at][::-1]):
+        return _with_left(tokens, at - len(sign) - 1, sign[::-1])
+    if (sign := _signs(tokens[at + 1 : at + 3])) and at + len(sign) + 1 < len(tokens):
+        right = tokens[at + len(sign) + 1 : at + len(sign) + 4]
+        return Comparison(right[0].name, sign.translate(_MIRROR), _is_cut(right))
     return None
+
+
+def _with_left(tokens: Tokens, last: int, sign: str) -> Comparison:
+    """Return the comparison whose left side ends with the token at `last`."""
+    last -= tokens[last].upper == "NOT"
+    first = last
+    while first > 0 and tokens[last].text == ")" and tokens[first].kind != "word":
+        first -= 1
+        while first > 0 and tokens[first].depth > tokens[last].depth:
+            first -= 1
+    return Comparison(tokens[last].name, sign, _is_cut(tokens[first : last + 1]))
+
+
+def _is_cut(tokens: Tokens) -> bool:
+    """Whether tokens begin with a call that gives a time in whole seconds."""
+    match [token.text.lower() for token in tokens[:3]]:
+        case ["datetime" | "strftime", "(", first]:
+            return "%f" not in first
+    return False
 
 
 def _signs(tokens: Tokens) -> str:

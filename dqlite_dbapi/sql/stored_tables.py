@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.sql.identifiers import literal
+from dqlite_dbapi.sql.identifiers import closing, literal
 from dqlite_dbapi.sql.names import scan
-from dqlite_dbapi.sql.tokenizer import fold
+from dqlite_dbapi.sql.tokenizer import fold, single_tokens
 
 if TYPE_CHECKING:
     from dqlite_dbapi.sql.ddl import Column
@@ -32,9 +33,9 @@ SELECT CAST(type AS BLOB), CAST(tbl_name AS BLOB), CAST(sql AS BLOB) FROM stored
 WHERE lower(tbl_name) IN named AND (type IN ('table', 'view') OR substr(sql, 8, 6) = 'UNIQUE')
 ORDER BY is_temp, type = 'index'
 """
-_CONVERTS_ZONE = re.compile(
-    r"(?:date|time|julianday|unixepoch)\s*\([^;]*,\s*'(?:localtime|utc)'", re.IGNORECASE
-)
+_ZONE = re.compile("'(?:localtime|utc)'", re.IGNORECASE)
+_LIST_OF_NAMES = re.compile(r"\)\s*AS\s*(?:\(|SELECT\b|WITH\b)", re.IGNORECASE)
+_TIME_FUNCTIONS = frozenset({"DATE", "TIME", "DATETIME", "JULIANDAY", "UNIXEPOCH", "STRFTIME"})
 
 
 class StoredTable:
@@ -75,17 +76,34 @@ def tables_of(rows: Iterable[Any]) -> Tables:
 
 
 def converts_zone(sql: str) -> bool:
-    """Whether SQL converts times to or from the local zone."""
-    return "'" in sql and _CONVERTS_ZONE.search(sql) is not None
+    """Whether SQL converts a time to or from the local zone, and that time is not the clock's."""
+    tokens = single_tokens(sql) if "'" in sql and _ZONE.search(sql) else []
+    for at, token in enumerate(tokens[:-1]):
+        if token.upper in _TIME_FUNCTIONS and tokens[at + 1].text == "(":
+            inside = tokens[at + 2 : closing(tokens, at + 1)]
+            names = {each.name for each in inside if each.depth == token.depth + 1}
+            if names & {"localtime", "utc"} and not names & {"now", "current_timestamp"}:
+                return True
+    return False
+
+
+def _aliases(sql: str) -> set[str]:
+    """Return the names that SQL may give to results; all, if a view or a CTE lists its own."""
+    tokens = single_tokens(sql)
+    if _LIST_OF_NAMES.search(sql):
+        return {token.name for token in tokens}
+    return {name.name for last, name in pairwise(tokens) if last.text.upper() in ("AS", ")")}
 
 
 class TimeColumns:
     """Some time columns, sorted by what their definitions say."""
 
-    def __init__(self, columns: Mapping[Place, Column], *, are_converted: bool = False) -> None:
-        """`are_converted`: the SQL that names them converts times to another zone."""
+    def __init__(self, columns: Mapping[Place, Column], converting: Sequence[str] = ()) -> None:
+        """`converting`: the SQL that names them and that of its views, if that converts a zone."""
         self.columns = columns
-        self.are_converted = are_converted
+        self.are_converted = bool(converting)
+        #: The names that stand for stored times all the same: they follow no call, as its alias.
+        self.plain_names = {name for _, name in columns}.difference(*map(_aliases, converting))
         self.utc = frozenset(place for place, column in columns.items() if column.is_utc)
         self.unknown = frozenset(columns) - self.utc
         self.uniform = frozenset(place for place in self.utc if columns[place].is_uniform)
@@ -113,7 +131,7 @@ class TimeColumns:
                     is_time = column.is_time or column.is_utc or (table, name) in typed
                     if is_time and (has_all or name in names.words):
                         columns[table, name] = column
-        return cls(columns, are_converted=any(map(converts_zone, texts)))
+        return cls(columns, texts if any(map(converts_zone, texts)) else ())
 
     @classmethod
     def at(cls, places: Collection[Place], tables: Tables) -> TimeColumns:

@@ -113,10 +113,10 @@ def output(*parts: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def respell(engine):
+def respell(engine, **options):
     """Run `respell_times` as a revision would, and return the tables that it has left."""
     with engine.connect() as connection:
-        context = MigrationContext.configure(connection)
+        context = MigrationContext.configure(connection, opts=options)
         with context.begin_transaction():
             left = respell_times(Operations(context))
         connection.commit()

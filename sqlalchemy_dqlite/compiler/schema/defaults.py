@@ -87,7 +87,7 @@ def translate_default(
     compact = "".join(value.lower().split())
     is_clock = _NOW.fullmatch(compact)
     if meaning_of(dialect).translates_ddl:
-        if is_clock and isinstance(stored, types.DateTime):
+        if (is_clock or is_sqlites_clock(value)) and isinstance(stored, types.DateTime):
             return DEFAULT_NOW
         if (is_clock or compact == "current_time") and isinstance(stored, types.Time):
             return f"({_WAS_NOW} {TIME_NOW})" if is_clock else f"({TIME_NOW})"
@@ -107,6 +107,11 @@ def translate_default(
             if constant := stored_constant(value, type_, dialect):
                 return constant
     return fit_to_column(sql, stored)
+
+
+def is_sqlites_clock(sql: str) -> bool:
+    """Whether a default is the present in UTC, in whole seconds."""
+    return any(is_same_default(sql, each) for each in ("CURRENT_TIMESTAMP", "datetime('now')"))
 
 
 def with_its_colons(default: Any) -> Any:

@@ -172,7 +172,8 @@ class _Writer:
     def _untyped(self, key: int | str, value: datetime) -> object:
         """Convert a time that the driver would write with its offset."""
         zones = self._zones()
-        if zones.are_uniform and control_of(self._context).is_plain(value):
+        is_uniform = zones.are_uniform and not zones.are_converted
+        if is_uniform and control_of(self._context).is_plain(value):
             return value  # which the driver converts
         is_doubtful = zones.unknown and self._option != "utc"
         is_refused = is_doubtful and has_other_zone(value)
@@ -197,7 +198,7 @@ class _Writer:
             return False
         named = (column for (_, name), column in zones.columns.items() if name == found.name)
         defaults = (default for column in named for default in column.find("DEFAULT"))
-        return found.is_lower_bound or (
+        return found.needs_short_time or (
             found.sign in _EQUALS and any(each.has("CURRENT_TIMESTAMP") for each in defaults)
         )
 

@@ -14,7 +14,7 @@ from dqlite_dbapi.sql.identifiers import literal
 from dqlite_dbapi.sql.names import scan
 
 from ...common.meaning import meaning_of
-from ...compiler.schema.defaults import DEFAULT_NOW, is_same_default
+from ...compiler.schema.defaults import DEFAULT_NOW, is_sqlites_clock
 from ...types.times import has_other_zone
 from ..conversion import sql
 
@@ -59,7 +59,7 @@ def retype(dialect: DialectArg, table: Definition, old: Column, new: Column, usi
 def _mark(column: Column, *, is_uniform: bool) -> None:
     column.gap = UNIFORM_MARK if is_uniform or column.is_uniform else UTC_MARK
     defaults = (each.text_from(1) for each in column.find("DEFAULT"))
-    if is_uniform and any(is_same_default(each, "CURRENT_TIMESTAMP") for each in defaults):
+    if is_uniform and any(map(is_sqlites_clock, defaults)):
         column.put("DEFAULT", [Clause(f"DEFAULT {DEFAULT_NOW}")])
 
 

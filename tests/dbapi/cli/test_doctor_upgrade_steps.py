@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import closing
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -16,8 +17,11 @@ from dqlite_dbapi.sql.rounding import with_rounding
 from dqlite_node import LocalCluster
 from dqlite_node.cli import upgrade_steps
 from tests.support.logins import OLD
+from tests.support.migrations import run_revisions
 from tests.support.plain import plain
+from tests.support.reader import blocks
 
+PAGE = Path(__file__).parents[3] / "docs" / "topics" / "upgrade.md"
 PARENT = "CREATE TABLE parent (code TEXT PRIMARY KEY, name TEXT)"
 ORPHAN = f"{PARENT}; CREATE TABLE child (code REFERENCES parent); INSERT INTO child VALUES ('x')"
 #: As SQLAlchemy's dialect for SQLite declares it.
@@ -145,10 +149,10 @@ def test_amounts_that_are_not_rounded_are_named_until_the_remedy_has_run(
     assert (list(found), advised) == (["amounts that are not rounded"], [])
     assert found["amounts that are not rounded"].startswith('"bill" ("paid"). ')
 
-    bill = sa.table("bill", sa.column("paid", sa.Numeric(10, 2)))
+    (block,) = (each for each in blocks(PAGE, "python") if "round(paid" in each.code)
     engine = sa.create_engine(f"dqlite://{cluster.addresses[0]}/{database}")
-    with engine.begin() as connection:
-        connection.execute(sa.update(bill).values(paid=bill.c.paid))
+    with engine.connect() as connection:
+        run_revisions(connection, [lambda op: exec(block.code, {"op": op, "sa": sa})])  # noqa: S102
     engine.dispose()
     assert steps() == ({}, [])
 

@@ -100,6 +100,36 @@ def test_sql_that_converts_the_zone_gets_the_time_as_it_is(db):
     assert stored(db) == {UNIFORM}
 
 
+@pytest.mark.parametrize("value", ["date('now', 'localtime')", "'UTC'"])
+def test_the_local_clock_beside_a_time_changes_nothing(db, value):
+    db.execute(f"CREATE TABLE uptime (at {TIME}, n)")
+    db.execute(f"INSERT INTO uptime (at, n) VALUES (?, {value})", (NOON,))
+    assert stored(db, "uptime") == {UNIFORM}
+
+
+@pytest.mark.parametrize("condition", ["at = :a", "at BETWEEN :a AND :b", "at IN (:b, :a)"])
+def test_a_bare_column_gets_utc_also_beside_its_local_time(db, condition):
+    db.execute("INSERT INTO new (at) VALUES (?)", (NOON,))
+    query = f"SELECT datetime(at, 'localtime') AS shown FROM new WHERE {condition}"
+    assert len(db.execute(query, {"a": NOON, "b": NOON}).fetchall()) == 1
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "datetime(at) = ?",
+        "? = datetime(at)",
+        "NOT datetime(coalesce(at, 0)) NOT IN (?)",
+        "strftime('%Y-%m-%d %H:00:00', at) = ?",
+        "strftime('%Y-%m-%d %H:%M:%f000', at) = ?",
+        "coalesce(at, datetime(0)) = ?",
+    ],
+)
+def test_a_time_meets_what_sqlites_functions_give(db, condition):
+    db.execute("INSERT INTO new (at) VALUES (?)", (NOON,))
+    assert db.execute(f"SELECT count(*) FROM new WHERE {condition}", (NAIVE,)).fetchone() == (1,)
+
+
 def test_an_adapter_of_the_program_decides(db):
     db.register_adapter(datetime, lambda value: int(value.timestamp()))
     db.execute("INSERT INTO new (at) VALUES (?)", (NOON,))

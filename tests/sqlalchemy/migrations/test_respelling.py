@@ -7,6 +7,7 @@ import sqlalchemy as sa
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from alembic.util import CommandError
+from sqlalchemy.dialects import sqlite
 
 from dqlite_dbapi.sql.ddl import Definition
 from sqlalchemy_dqlite import respell_times
@@ -48,6 +49,32 @@ def test_a_table_that_would_lose_a_row_or_a_value_is_left(site, second, caplog):
     assert "odd keeps its spellings" in caplog.text
     assert site.rows("SELECT +at FROM odd") == before
     assert "uniform" in site.sql()
+
+
+@pytest.mark.parametrize("offset", ["+02", "+0200", " +02:00", "-00", " UTC"])
+def test_offsets_of_other_programs_are_converted(site, offset):
+    hour = 14 if "2" in offset else 12
+    site.script("CREATE TABLE t (at /* UTC */ DATETIME DEFAULT (datetime('now')))")
+    site.script(f"INSERT INTO t VALUES ('2026-07-01 {hour}:00:00{offset}'), ('2026-07-01')")
+    assert respell(site.engine) == []
+    times = [("2026-07-01 12:00:00.000000",), ("2026-07-01 00:00:00.000000",)]
+    assert site.rows("SELECT +at FROM t") == times
+    assert "%f000" in site.sql()
+
+
+def test_no_option_makes_a_column_uniform_that_keeps_other_values(site, make_engine, caplog):
+    site.script("CREATE TABLE t (at /* UTC */ DATETIME); INSERT INTO t VALUES ('soon')")
+    assert respell(make_engine("&strict_migrations=false")) == ["t"]
+    assert "uniform" not in site.sql()
+    assert "strict_migrations" not in caplog.text
+
+
+def test_a_column_with_a_format_of_its_own_stays(site):
+    at = sa.Column("at", sqlite.DATETIME(truncate_microseconds=True))
+    table = sa.Table("t", sa.MetaData(), at)
+    table.create(site.engine)
+    assert respell(site.engine, target_metadata=table.metadata) == []
+    assert "uniform" not in site.sql()
 
 
 def test_a_script_is_refused():
