@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from select import select
 from threading import Event
 
@@ -206,6 +206,63 @@ def test_uploads_over_slow_links_do_not_wait_for_each_other(crowd):
     finally:
         is_fast.set()
     assert sum(each is not None for each in uploads) == crowd.stored()
+
+
+@contextmanager
+def _slow_upload(crowd):
+    """Fill the room with a request that arrives only after the block."""
+    is_fast = Event()
+
+    def upload(client):
+        for start in range(0, len(request), 1 << 12):
+            client.socket.sendall(request[start : start + (1 << 12)])
+            is_fast.wait(0.02)
+        with suppress(Refused):  # on a busy machine, it can seem to have stalled
+            client.read()
+
+    request = encode(Request.QUERY_SQL, 0, "SELECT length(?)", (bytes(28 << 20),))
+    call = crowd.threads.submit(upload, crowd.raw())
+    try:
+        crowd.wait_for(arriving=1)
+        yield
+    finally:
+        is_fast.set()
+    call.result()
+
+
+def test_wait_behind_slow_uploads_is_no_wait_for_a_lock(crowd):
+    other = f"{crowd.database}_other"
+    holder, clock = (crowd.connect(database=other, busy_timeout=1) for _ in range(2))
+    holder.execute("BEGIN IMMEDIATE")
+    with _slow_upload(crowd):
+        call = crowd.threads.submit(crowd.connect(busy_timeout=0.5).execute, STORE, [VALUE])
+        crowd.wait_for(waiting=1)
+        with pytest.raises(Busy):  # so the upload has waited for longer than its busy_timeout
+            clock.execute("BEGIN IMMEDIATE")
+    assert call.result().rowcount == 1
+
+
+def test_writer_beside_slow_uploads_is_refused_while_its_database_is_locked(crowd):
+    crowd.db.execute("BEGIN IMMEDIATE")
+    with _slow_upload(crowd):
+        with pytest.raises(Busy, match="database is locked"):
+            crowd.connect(busy_timeout=0.3).execute(STORE, [VALUE])
+        assert crowd.messages()["arriving"] > 0
+
+
+def test_idle_connections_that_hold_all_memory_keep_only_very_large_messages_out(crowd):
+    """Each has its own copy of the schema."""
+    crowd.db.execute(STORE, [VALUE])
+    for number in range(4):
+        crowd.db.execute(f"CREATE TABLE wide{number} (a DEFAULT '{'x' * 250_000}')")
+    for _ in range(50):
+        crowd.connect().execute("SELECT * FROM wide0")
+
+    db = crowd.connect(busy_timeout=0.1)
+    with pytest.raises(Busy, match="keep fewer connections open"):
+        db.execute("SELECT length(?)", [bytes(9 << 20)])
+    assert db.execute("SELECT a FROM t").fetchall() == [(VALUE,)]
+    assert db.execute(STORE, [VALUE]).rowcount == 1
 
 
 def _leave_unread(crowd, size):
