@@ -2,8 +2,8 @@
 
 A member whose directory has data resumes. Without data it waits under a new id, and libdqlite does
 not run (`process.stub_server`). It joins as soon as a listed member has a leader. It bootstraps
-only when every listed address reports that it waits too, and with the same list: silence never
-means that there is no cluster.
+only when the member of every listed address reports that it waits too, and with the same list:
+silence never means that there is no cluster.
 """
 
 from __future__ import annotations
@@ -97,12 +97,17 @@ def _how_to_move(settings: Settings, identity: Identity) -> str:
 
 
 def waiting_weight(settings: Settings) -> int:
-    """Return a waiting member's weight: a hash of its list, and whether it may bootstrap."""
-    listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
-    digest = hashlib.sha256(listed.encode()).digest()
+    """Return a waiting member's weight: whether it may bootstrap, and its `_fingerprint`."""
     states = {None: JoinState.AUTO, False: JoinState.JOIN, True: JoinState.BOOTSTRAP}
     state = JoinState.JOIN if _defers_to_others(settings) else states[settings.bootstrap]
-    return state << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
+    return state << WEIGHT_BITS | _fingerprint(settings, settings.address)
+
+
+def _fingerprint(settings: Settings, address: str) -> int:
+    """Return a hash of the list, and of a member's address: a name may lead to another member."""
+    listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
+    digest = hashlib.sha256(f"{address.lower()} {listed}".encode()).digest()
+    return int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
 
 
 def _defers_to_others(settings: Settings) -> bool:
@@ -182,8 +187,8 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} (it has data, and does not serve: its log says why)")
         elif answer >> WEIGHT_BITS not in WAITING:
             missing.append(f"{address} (it is running, but not in a cluster)")
-        elif (answer ^ own) % (1 << WEIGHT_BITS):  # the low bits are the hash of the list
-            missing.append(f"{address} (it was started with another list of members)")
+        elif (found := answer % (1 << WEIGHT_BITS)) != _fingerprint(settings, address):
+            missing.append(f"{address} ({_mismatch(settings, found)})")
         elif answer >> WEIGHT_BITS == JoinState.BOOTSTRAP:  # it does not wait for this member
             raise ClusterJoinError(
                 f"waiting for {address} to bootstrap the cluster (bootstrap=True)",
@@ -214,6 +219,14 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
         address=settings.address,
         hint="to bootstrap a cluster without the others, use bootstrap=True (--bootstrap)",
     )
+
+
+def _mismatch(settings: Settings, fingerprint: int) -> str:
+    """Say why a waiting member has another fingerprint than the one that was asked for."""
+    for address in (settings.address, *settings.others):
+        if fingerprint == _fingerprint(settings, address):
+            return f"that address leads to the member {address}"
+    return "it was started with another list of members, or runs another release"
 
 
 def join(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -119,6 +120,24 @@ def test_member_waits_for_a_peer_that_has_the_bootstrap_option(hosts):
     assert_waits(other, saying=f"waiting for {second} to bootstrap")
     room.stop()
     room.close()
+
+
+@pytest.mark.parametrize("answering", [0, 2], ids=["itself", "the third"])
+def test_member_does_not_bootstrap_while_an_address_leads_to_another_member(hosts, answering):
+    """As with a name that still has an old IP address. The member at that name may have data."""
+    three = hosts(3)
+    listed = tuple(sorted(three.addresses))
+    with ExitStack() as stack:
+        for address, owner in ((listed[1], listed[answering]), (listed[2], listed[2])):
+            weight = waiting_weight(Settings(owner, owner, "", None, 1, listed))
+            room = stack.enter_context(closing(StubServer(weight, failure_domain=0)))
+            room.bind(address)
+            room.start()
+            stack.callback(room.stop)
+        first = three.make(three.addresses.index(listed[0]))
+        first.start()
+        reason = f"{listed[1]} (that address leads to the member {listed[answering]})"
+        assert_waits(first, saying=reason)
 
 
 def test_member_given_addresses_of_two_clusters_joins_neither(hosts):
