@@ -24,9 +24,9 @@ from dqlite_dbapi.network.dns_cache import (
     name_of,
     unreachable,
 )
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_dbapi.network.sockets import (
     AutoResetEvent,
-    Peer,
     connect_to_file,
     error_of,
     is_tcp,
@@ -155,11 +155,13 @@ class Dial:
             connecting.setblocking(False)
             if file := socket_files.get(self._address):
                 connect_to_file(connecting, file.path)
-                _check_owner(connecting, file.uid)
+                peer = Peer.of(connecting)  # the folder's permissions keep strangers out
+                _check_owner(peer, is_owner=peer.uid in (0, file.uid))
             else:
                 connecting.connect(target.sockaddr)
                 if private := _PRIVATE.fullmatch(self._address):
-                    _check_owner(connecting, int(private[1]))
+                    peer = Peer.of(connecting)
+                    _check_owner(peer, is_owner=peer.runs_as(0, int(private[1])))
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise  # a signal handler has raised it
@@ -190,13 +192,13 @@ class Dial:
         self._next_at = 0
 
 
-def _check_owner(connected: socket.socket, owner: int) -> None:
+def _check_owner(peer: Peer, *, is_owner: bool) -> None:
     """Raise PermissionError if another user listens at a private member's address.
 
     Any user can take the name of an abstract socket while the member is down.
     """
-    if (user := Peer.of(connected).uid) not in (0, owner):
-        raise PermissionError(errno.EPERM, f"user {user} listens there, not the member's owner")
+    if not is_owner:
+        raise PermissionError(errno.EPERM, f"user {peer.uid} listens there, not the member's owner")
 
 
 def connect(

@@ -8,13 +8,14 @@ import struct
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 
 import pytest
 
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import frame
-from dqlite_node import App, Node
+from dqlite_node import App, Node, NodeStartError, channel
 from tests.support.logins import OLD
 from tests.support.netns import Network
 from tests.support.waiting import wait_until
@@ -26,6 +27,23 @@ OTHER = 65532
 ADDRESS = "127.0.0.1:9001"
 HANDSHAKE = struct.pack("<Q", 1)
 REFUSAL = "serves only its own account and root"
+#: Maps only the caller's account, to the id under which all others appear.
+AS_NOBODY = ("unshare", "--user", "--map-user=65534", "--map-group=65534")
+#: Prints the answer to a request at an abstract socket, which it sends as another user.
+UNIX_CLIENT = """
+import os, socket, sys
+os.setuid(int(sys.argv[1]))
+with socket.socket(socket.AF_UNIX) as peer:
+    peer.connect("\\0" + sys.argv[2])
+    try:
+        peer.send(bytes.fromhex(sys.argv[3]))
+    except BrokenPipeError:
+        pass
+    try:
+        print(peer.recv(4096))
+    except ConnectionResetError:
+        print(b"")
+"""
 #: Connects as root first, which imports all that is needed, and then as another user.
 CLIENT = """
 import os, sys, encodings.idna, dqlite_dbapi
@@ -151,3 +169,31 @@ def test_all_accounts_are_served_with_one_warning_if_the_kernel_cannot_tell(tmp_
         assert answer_to(OTHER) == answer_to(OTHER) == "served"
         wait_until(lambda: warning in caplog.text)
     assert caplog.text.count(warning) == 1
+
+
+def test_open_member_does_not_start_under_the_id_of_all_unmapped_accounts(tmp_path):
+    with pytest.raises(NodeStartError, match="user 65534 in a user namespace") as caught:
+        Node(ADDRESS, tmp_path, launcher=AS_NOBODY).start()
+    assert "--secret-file" in caught.value.hint
+
+    with Node(ADDRESS, tmp_path, launcher=AS_NOBODY, insecure=True):
+        assert answer_to(OTHER) == "served"
+
+
+def test_open_member_starts_under_that_id_in_a_network_of_its_own(tmp_path):
+    """As in a container without root, which no account from outside can enter."""
+    loopback = ("--net", "--keep-caps", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+    with Node(ADDRESS, tmp_path, launcher=(*AS_NOBODY, *loopback)) as node:
+        assert node.pid
+
+
+def test_private_member_under_that_id_serves_only_its_own_account(tmp_path):
+    def answer(uid, name, request=b""):
+        command = [sys.executable, "-c", UNIX_CLIENT, str(uid), name[1:], request.hex()]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    with App(tmp_path, launcher=AS_NOBODY) as app, closing(channel.connect(tmp_path)) as control:
+        request = HANDSHAKE + frame(Request.LEADER, bytes(8))
+        assert app.address in answer(0, app.address, request)
+        assert app.address not in answer(OTHER, app.address, request)
+        assert "belongs to user 65534" in answer(OTHER, control.getpeername().decode())

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 import dqlite_dbapi
 from dqlite_dbapi.embedded_member import detach_unused
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_node import channel
 
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import TIMEOUT_MAX
 
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_node import channel
 from dqlite_node.channel_messages import Answer, StopRequest
 from dqlite_node.control.member_log import MemberLog

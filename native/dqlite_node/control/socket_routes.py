@@ -7,7 +7,7 @@ import socket
 from weakref import WeakKeyDictionary
 
 from dqlite_dbapi.network.dialing import SocketFile, socket_files
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, MemberInfo
 from dqlite_node.channel_messages import State

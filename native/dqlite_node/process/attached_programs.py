@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Unpack, cast
 
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, MemberInfo
@@ -205,7 +205,7 @@ class Attachments:
 
     def _add_if_owner(self, connection: socket.socket) -> None:
         """Check who has connected, since an abstract socket has no permissions."""
-        if Peer.of(connection).uid in (0, self._owner):
+        if Peer.of(connection).runs_as(0, self._owner):
             self._add(connection)
             return
 

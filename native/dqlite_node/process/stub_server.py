@@ -20,7 +20,8 @@ from typing import Any
 
 from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER, SQLITE_ERROR
-from dqlite_dbapi.network.sockets import Peer, shut
+from dqlite_dbapi.network.local_accounts import Peer
+from dqlite_dbapi.network.sockets import shut
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
 from dqlite_dbapi.protocol.profile import Profile
@@ -184,7 +185,7 @@ class _Server(ThreadingMixIn, TCPServer):
             return True
         peer = Peer.of(request)
         is_private = self.socket.getsockname()[1:].startswith(PRIVATE[1:].encode())
-        return peer.uid in (0, os.geteuid()) if is_private else peer.pid == os.getpid()
+        return peer.runs_as(0, os.geteuid()) if is_private else peer.pid == os.getpid()
 
     def answer(self, request: Frame, rights: Right) -> bytes:
         """Return the response to a request; after a refusal clients go on to another member.

@@ -11,6 +11,7 @@
 #include <linux/sock_diag.h>
 #include <netinet/in.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -26,6 +27,7 @@ union endpoint {
 /* Set before the member listens. */
 static bool is_restricted;
 static uid_t owner;
+static uid_t doubted = (uid_t)-1; /* in a user namespace, the id of all accounts that it does not map */
 static int kernel = -1; /* stays open, so that a shortage of descriptors admits nobody */
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* the stub server asks from its own threads */
@@ -38,6 +40,17 @@ void member_restrict_accounts(unsigned uid)
 	if (kernel < 0) {
 		kernel = socket(AF_NETLINK, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, NETLINK_SOCK_DIAG);
 	}
+}
+
+void member_doubt_account(unsigned uid)
+{
+	doubted = uid;
+}
+
+/* The signal 0 is not sent, but the kernel compares the real accounts for it. */
+bool is_root_or(unsigned account, unsigned uid, int pid)
+{
+	return (uid == 0 || uid == account) && (uid != doubted || (pid > 0 && kill(pid, 0) == 0));
 }
 
 static void describe(const union endpoint *end, __be16 *port, __be32 *host)
@@ -84,7 +97,7 @@ static bool is_own(const union endpoint *here, const union endpoint *there)
 	if (find_socket(there, here, &found)) {
 		/* A listener has no remote port. A closed socket has no inode, and is reported as root's. */
 		bool is_peer = found.id.idiag_dport != 0 && found.idiag_inode != 0;
-		return is_peer && (found.idiag_uid == 0 || found.idiag_uid == owner);
+		return is_peer && is_root_or(owner, found.idiag_uid, 0);
 	}
 
 	/* The error for a socket that is gone is also that of a kernel without sock_diag for TCP. Only the latter misses our end. */

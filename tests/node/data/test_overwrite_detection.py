@@ -77,7 +77,7 @@ def test_copy_taken_before_the_member_has_stopped_opens(copy, data_dir, tmp_path
     """The member is paused, so it has not noticed that its program has ended."""
     backup = shutil.copytree(copy("killed"), tmp_path / "backup")
     pause = f"""
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_node import channel
 channel = channel.connect({str(data_dir)!r})
 os.kill(Peer.of(channel).pid, {signal.SIGSTOP:d}), os._exit(0)

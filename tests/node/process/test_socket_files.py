@@ -15,7 +15,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dqlite_dbapi import Error, aio, connect
-from dqlite_dbapi.network.sockets import Peer, connect_to_file
+from dqlite_dbapi.network.local_accounts import Peer
+from dqlite_dbapi.network.sockets import connect_to_file
 from dqlite_node import App, channel
 from tests.support.namespaces import OWN_NETWORK, OWN_PROCESSES, main_process
 from tests.support.waiting import wait_until
