@@ -290,7 +290,7 @@ class BaseBackups:
         return record.index > last.index and (is_costly or (is_old and segments > 1))
 
     def _store(self, archive: Objects, position: Position) -> BaseBackup:
-        with self._checkpointer.lock:
+        with self._checkpointer.reading():
             record = self._checkpointer.base.checkpoint
 
         # Another member may have begun at the same entry, and have stored later pages.
@@ -299,7 +299,7 @@ class BaseBackups:
         try:
             numbers = range(len(record.databases))
             chunks = [self._store_file(archive, position, record, prefix, at) for at in numbers]
-            with self._checkpointer.lock:
+            with self._checkpointer.reading():
                 end = self._checkpointer.base.checkpoint
             if end.begun > end.index:
                 raise ArchiveError("a checkpoint of the member's files is incomplete")
@@ -326,7 +326,7 @@ class BaseBackups:
         count = 0
         while record.databases[index] != FREE_PLACE:
             start = count * CHUNK_SIZE
-            with self._checkpointer.lock:
+            with self._checkpointer.reading():
                 if not path.exists() and len(self._checkpointer.base.checkpoint.databases) <= index:
                     return count  # it was removed meanwhile, which the log has
                 with path.open("rb") as file:

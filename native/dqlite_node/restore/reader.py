@@ -80,7 +80,7 @@ class Archive(Objects):
             if timestamp < first:
                 continue
             if generation.begun_at <= timestamp:
-                if any(each.since < timestamp for each in undecided(others, kept)):
+                if any(each.since < timestamp for each in undecided(self, others, kept)):
                     raise self._forked(others)
                 if generation.contents is self:
                     self._warn_of_branches(others, generation, timestamp)
@@ -169,7 +169,7 @@ class Archive(Objects):
             raise damage[0]
         for each in damage:
             _log.warning("%s", each.message)
-        fork = describe_fork(self, undecided(others, kept))
+        fork = describe_fork(self, undecided(self, others, kept))
         for line in (*describe_given_up(self, others, kept), *fork):
             _log.warning("%s", line)
         return periods
@@ -180,7 +180,7 @@ class Archive(Objects):
         Raises ArchiveError for the first problem.
         """
         others, kept = self._forks()
-        if undecided(others, kept):
+        if undecided(self, others, kept):
             raise self._forked(others)
 
         count = 0

@@ -86,10 +86,10 @@ Server.finish = commit_and_finish
 
 
 @pytest.mark.parametrize("is_client", [True, False], ids=["client", "member"])
-def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
+def test_first_commit_during_the_stop_of_a_restored_cluster_is_archived(
     successor, folder, tmp_path, caplog, is_client
 ):
-    """It is too late to take the archive over. What members write for themselves is no loss."""
+    """What members write for themselves is no reason to take the archive over."""
     address, directory = successor
     if is_client:
         connection = f"connect({address!r}, 'app', autocommit=True)"
@@ -100,20 +100,38 @@ def test_first_commit_during_the_stop_of_a_restored_cluster_is_reported(
     launcher = running_first(COMMITS_LAST.format(connection=connection, statement=statement))
     with Node(address, directory, archive=folder, launcher=launcher) as new:
         new.wait_ready()
-    assert ("can take the archive over" in caplog.text) == is_client
-
-    with Node(address, directory, archive=folder, **PATIENT_STOP) as new:
-        new.wait_ready()
+    assert "stops before the archive" not in caplog.text
+    assert len(Archive(str(folder)).generations()) == 1 + is_client
     assert last_number(folder, tmp_path / "then") == is_client
 
 
+def test_first_commit_of_a_restored_cluster_does_not_wait_for_the_interval(
+    successor, folder, tmp_path, eventually
+):
+    address, directory = successor
+    with Node(address, directory, archive=folder, archive_interval=600) as new:
+        new.wait_ready()
+        with Client([address]) as client:
+            eventually(lambda: client.health().members[0].archive_age is not None)  # it has looked
+        insert([address], 1)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 1)
+
+
+#: The commit is noticed only after the leadership has ended, as with a slow store.
+TOO_LATE = """
+from dqlite_node.archive import base_backups, owner, writer
+writer.STOP_TIMEOUT = base_backups.STOP_TIMEOUT = 30
+owner.Ownership.has_news = False
+"""
+
+
 @pytest.mark.parametrize("has_quorum", [True, False], ids=["quorum", "alone"])
-def test_restored_leader_archives_the_first_commit_before_a_handover_or_warns(
+def test_restored_leader_archives_the_first_commit_after_it_has_stepped_down(
     successor, folder, tmp_path, caplog, eventually, has_quorum
 ):
     """The other voter has no archive, like one that stops before it can take the archive over."""
     address, directory = successor
-    options = {"network_latency_ms": 200, **PATIENT_STOP}
+    options = {"network_latency_ms": 60, "launcher": running_first(TOO_LATE)}
     with (
         reserve_port() as port,
         Node(address, directory, archive=folder, archive_interval=600, **options) as leader,
@@ -129,8 +147,25 @@ def test_restored_leader_archives_the_first_commit_before_a_handover_or_warns(
             other.kill()
             eventually(lambda: client.health().leader is None)
         leader.close()
-    assert last_number(folder, tmp_path / "then") == has_quorum
-    assert ("stops before the archive has all commits" in caplog.text) != has_quorum
+    assert last_number(folder, tmp_path / "then") == 1
+    assert "stops before the archive" not in caplog.text
+
+
+@pytest.mark.parametrize("continues", [True, False], ids=["main line", "branch"])
+def test_first_commit_of_a_restored_cluster_is_archived_if_all_members_stop_together(
+    make_node, hosts, folder, tmp_path, continues
+):
+    with make_node(archive=folder, **PATIENT_STOP) as member:
+        begin([member.address])
+    three = hosts(3)
+    place = three.directories[0], three.addresses[0]
+    restore_member(str(folder), *place, Stamp(NEWEST), continues_archive=continues)
+    apps = three.start(archive=folder, archive_interval=600, launcher=running_first(TOO_LATE))
+    insert(three.addresses, 1)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda app: app.close(handover_timeout=1), apps))
+    assert last_number(folder if continues else folder / "branch-1", tmp_path / "then") == 1
+    assert not (folder / "branch-2").exists()
 
 
 def test_a_deposed_leader_stores_what_is_committed_on_its_disk(

@@ -286,3 +286,39 @@ def test_the_next_run_ends_a_fork_whose_takeover_was_interrupted(
     assert not branches(chosen)[0].closed
     write(log, make_writer())
     assert restored(chosen, NEWEST) == log.files
+
+
+@pytest.mark.parametrize("was_closed", [False, True], ids=["open", "closed"])
+def test_branch_that_is_added_after_a_choice_needs_a_new_choice(archive, folder, was_closed):
+    if was_closed:
+        assign(archive, 1, "branch-0")
+    assign(archive, 2, "branch-1")
+    store(archive.branch(add_branch(archive, 10)), 1, 4, [10, 30, 50, 70])
+    for read in (archive.check, lambda: commits(folder, [NEWEST])):
+        with pytest.raises(Forked, match="branch-3"):
+            read()
+
+    for member, name, newest in ((2, "branch-1", 50), (4, "branch-3", 70)):
+        assign(archive, member, name)
+        assert commits(folder, [NEWEST]) == [newest]
+
+
+def test_empty_branch_that_a_choice_has_given_up_is_not_used_again(archive):
+    assert add_branch(archive, 10) == add_branch(archive, 10) == "branch-3"
+    assign(archive, 2, "branch-1")
+    assert add_branch(archive, 10) == "branch-4"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_begun", [False, True], ids=["before", "during"])
+def test_takeover_by_the_chosen_cluster_does_not_give_a_newer_branch_up(
+    log, chosen, make_writer, monkeypatch, has_begun
+):
+    if has_begun:
+        with monkeypatch.context() as patch:
+            patch.setattr(Ownership, "end_fork", lambda *_: None)
+            make_writer()._write()
+    store(chosen.branch(add_branch(chosen, 10)), 1, 4, [10, 35])
+    write(log, make_writer())
+    with pytest.raises(Forked, match="branch-2"):
+        restored(chosen, NEWEST)

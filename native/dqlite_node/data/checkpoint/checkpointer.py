@@ -6,7 +6,8 @@ import logging
 import os
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dqlite_dbapi.util.escaping import get_logger
@@ -21,6 +22,7 @@ from dqlite_node.errors import NodeStartError
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
+LOCK_POLL = 0.1  #: seconds
 STOP_TIMEOUT = 3.0  #: seconds; an unfinished checkpoint is repeated at the next start
 POLL_INTERVAL = 0.2  #: seconds; a writer can add 10 MB to the log in this time
 MAX_RETRY_DELAY = 10.0  #: seconds; up to this, a retry waits as long as the attempt took
@@ -44,6 +46,7 @@ class Checkpointer:
     def __init__(self, settings: Settings, stopping: threading.Event) -> None:
         """`settings`: of the member. `stopping`: set when it stops."""
         self.lock = threading.RLock()
+        self._is_finished = False  # then `lock` is held for good
         self.trouble = self.damage = ""
         self.directory = Path(settings.data_dir)
         self._history = History.of(settings)
@@ -80,9 +83,21 @@ class Checkpointer:
 
     def finish(self) -> None:
         """Wait briefly for a running checkpoint, and block further ones."""
-        self.lock.acquire(timeout=STOP_TIMEOUT)
+        self._is_finished = self.lock.acquire(timeout=STOP_TIMEOUT)
         with suppress(OSError):
             self._note_committed()
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Keep the files as they are during a block. Unlike `lock`, it works after `finish`."""
+        is_locked = False
+        while not (self._is_finished or is_locked):
+            is_locked = self.lock.acquire(timeout=LOCK_POLL)
+        try:
+            yield
+        finally:
+            if is_locked:
+                self.lock.release()
 
     def begin_again(self) -> None:
         """Discard what was read of the log, after it was replaced. Hold `lock`."""
