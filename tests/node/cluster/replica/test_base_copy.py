@@ -71,11 +71,10 @@ def begins_after(directory, entry):
     return bool(segments) and segments[0].first > entry + 1
 
 
-def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, eventually):
-    """It comes back while others write, and keeps its id."""
+def leave_behind(three, eventually):
+    """Stop the third member, and write until the others have deleted the entries that it lacks."""
     write_much(three.addresses[:3])
     wait_until_level(three.addresses[:3])
-    before = three.apps[2].id
     three.apps[2].close(0)
     settings = Settings(three.addresses[2], "", str(three.directories[2]), None, 1)
     assert not lacks_log(settings, MemberList(settings), three.addresses[three.leader()])
@@ -86,6 +85,12 @@ def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, even
     write_much(three.addresses[:2], least=ROWS)
     eventually(lambda: all(begins_after(each, has) for each in three.directories[:2]), 30)
     assert lacks_log(settings, MemberList(settings), three.addresses[three.leader()])
+
+
+def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, eventually):
+    """It comes back while others write, and keeps its id."""
+    before = three.apps[2].id
+    leave_behind(three, eventually)
     stop = threading.Event()
     writer = threading.Thread(target=write_much, args=(three.addresses[:2], stop))
     writer.start()
@@ -98,6 +103,41 @@ def test_member_behind_the_compacted_log_catches_up_and_keeps_its_id(three, even
         writer.join()
     assert three.apps[2].id == before
     assert replicas_agree(three.addresses[:3], "app")
+
+
+#: Notes the source of each file that is copied, and waits after it until there is a file `go on`.
+PAUSED_COPY = """
+import pathlib, time
+from dqlite_node.cluster.replica import base_copy
+base_copy.REPORT_INTERVAL = 0
+notes, copy_file = pathlib.Path({notes!r}), base_copy.BaseCopy._copy_file
+
+def copy_and_wait(self, client, address, name):
+    copy_file(self, client, address, name)
+    with notes.open("a") as file:
+        print(address, name, file=file)
+    while not notes.with_name("go on").exists():
+        time.sleep(0.02)
+
+base_copy.BaseCopy._copy_file = copy_and_wait
+"""
+
+
+def test_copy_goes_on_when_the_leader_dies(three, eventually, tmp_path):
+    """No write can succeed without this member, so a second copy would prolong the outage."""
+    leave_behind(three, eventually)
+    notes = tmp_path / "copied"
+    three.make(
+        2, kept_log=KEPT, launcher=running_first(PAUSED_COPY.format(notes=str(notes)))
+    ).start()
+    eventually(lambda: notes.exists() and notes.read_text(), 60)
+    source = three.addresses.index(notes.read_text().split()[0])
+    three.apps[1 - source].node.kill()
+    notes.with_name("go on").touch()
+
+    write_much([three.addresses[source], three.addresses[2]], least=1)
+    copied = notes.read_text().splitlines()
+    assert len(copied) == len(set(copied))
 
 
 @pytest.mark.release
