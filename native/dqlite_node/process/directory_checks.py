@@ -55,9 +55,8 @@ def check_restart(settings: Settings) -> None:
         )
 
 
-def open_directory(settings: Settings) -> None:
+def open_directory(settings: Settings, directory: Path) -> None:
     """Check the locked data directory, and finish or undo what the last process left open."""
-    directory = Path(settings.data_dir)
     _check_state_files(directory)
     open_for_changes(directory)
     if settings.address and not settings.is_secured:  # a private member serves only the owner

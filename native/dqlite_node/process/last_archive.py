@@ -12,7 +12,6 @@ import os
 import re
 import socket
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -49,15 +48,14 @@ class _Record(NamedTuple):
     disk: str = ""  #: see `_disk`
 
 
-def with_last_archive(settings: Settings) -> Settings:
-    """Return the settings; if they name no archive, with that of the directory's last run.
+def kept_archive(settings: Settings, folder: Path) -> dict[str, Any]:
+    """Return the options of the archive of the folder's last run, unless the settings name one.
 
     Raises NodeStartError if that archive cannot be continued for certain.
     """
-    folder = Path(settings.data_dir)
     last = _read(folder)
     if settings.archive or not last.inode:  # without details, see `note_archive`
-        return settings
+        return {}
     if not _is_at_home(folder, last):
         raise _copy_or_original(folder, last)
 
@@ -72,7 +70,7 @@ def with_last_archive(settings: Settings) -> Settings:
             "data directory %s keeps the archive %s of its last run; to stop archiving, delete %s",
             directory_of(folder), last.location, folder / LAST_ARCHIVE_FILE,
         )  # fmt: skip
-        return replace(settings, **last.options)
+        return last.options
 
     raise NodeStartError(
         f"data directory {directory_of(folder)} had the archive {last.location} at its last run,"
@@ -82,11 +80,10 @@ def with_last_archive(settings: Settings) -> Settings:
     )
 
 
-def refuse_copy(settings: Settings) -> None:
+def refuse_copy(settings: Settings, folder: Path) -> None:
     """Raise NodeStartError if a copy of a directory is given the archive of the original."""
-    folder = Path(settings.data_dir)
     last = _read(folder)
-    if _is_copy_with_archive(settings, last):
+    if _is_copy_with_archive(settings, folder, last):
         raise _copy_or_original(folder, last)
 
 
@@ -103,7 +100,7 @@ def note_archive(settings: Settings) -> None:
                 " open it with %s",
                 directory_of(real), last.location, real / LAST_ARCHIVE_FILE, _OPTION,
             )  # fmt: skip
-        elif _is_copy_with_archive(settings, last):  # the record stays, so that URLs are refused
+        elif _is_copy_with_archive(settings, folder, last):  # the record stays, to refuse URLs
             _log.warning(
                 "data directory %s was copied or moved from %s, and may take its archive %s over;"
                 " if this is a copy, remove the option archive; in either case, delete %s",
@@ -134,8 +131,8 @@ def _is_at_home(folder: Path, last: _Record) -> bool:
     return is_same_machine and path == str(folder.resolve()) and not _is_copied(folder, last)
 
 
-def _is_copy_with_archive(settings: Settings, last: _Record) -> bool:
-    return _is_copied(Path(settings.data_dir), last) and _location(settings) == last.location
+def _is_copy_with_archive(settings: Settings, folder: Path, last: _Record) -> bool:
+    return _is_copied(folder, last) and _location(settings) == last.location
 
 
 def _is_copied(folder: Path, last: _Record) -> bool:

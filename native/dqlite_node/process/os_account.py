@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import pwd
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dqlite_node.data.directory.file_names import INFO_FILE
 from dqlite_node.data.offline.recovery import keep_owner
@@ -34,19 +34,21 @@ class Account(NamedTuple):
 
 
 @contextmanager
-def run_as_owner(settings: Settings, *, is_shared: bool) -> Iterator[Account]:
+def run_as_owner(
+    settings: Settings, directory: Path, archive: Mapping[str, Any], *, is_shared: bool
+) -> Iterator[Account]:
     """Drop root's privileges, and run as the directory's owner, who can then use all new files.
 
     If the owner may not read what the member needs, such as root's own Python, the process keeps
-    its privileges, and changes the files' owner at the end.
+    its privileges, and changes the files' owner at the end. `archive`: see `Place`.
     """
-    directory = Path(settings.data_dir)
     status = _owner(directory) if is_shared and not os.geteuid() else None
     account = Account(status.st_uid if status else os.geteuid(), directory)
     if status:
         account.chown_files()
         with suppress(PermissionError):  # a container without that capability
-            _drop_privileges(status.st_uid, status.st_gid, _needed_paths(settings))
+            needed = _needed_paths(settings, directory, archive)
+            _drop_privileges(status.st_uid, status.st_gid, needed)
 
     try:
         yield account
@@ -63,18 +65,21 @@ def _owner(directory: Path) -> os.stat_result | None:
     return None
 
 
-def _needed_paths(settings: Settings) -> list[tuple[str, int]]:
+def _needed_paths(
+    settings: Settings, directory: Path, kept: Mapping[str, Any]
+) -> list[tuple[str, int]]:
     """Return the files and folders that the member uses, with the modes of `os.access`."""
     tls = settings.tls
-    archive = os.fspath(settings.archive or "")
-    read = [sys.executable, os.__file__, __file__, settings.archive_key, settings.secret_file]
+    archive = os.fspath(kept.get("archive", settings.archive) or "")
+    key = kept.get("archive_key", settings.archive_key)
+    read = [sys.executable, os.__file__, __file__, key, settings.secret_file]
     read += settings.extensions
     if tls:
         read += [tls.ca, tls.cert, tls.key]
     if settings.functions:
         read += sys.path
 
-    written = [settings.data_dir, archive if os.path.exists(archive) else os.path.dirname(archive)]
+    written = [directory, archive if os.path.exists(archive) else os.path.dirname(archive)]
     wanted = [*((each, os.R_OK) for each in read), *((each, os.W_OK) for each in written)]
     return [(os.fspath(path), mode) for path, mode in wanted if path and os.path.exists(path)]
 

@@ -17,23 +17,18 @@ from dqlite_node.data.offline.change_address import is_alone, is_moving, move
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings
 
-PRIVATE_LOG = 4 << 20  #: bytes, by default: a private member has no followers to keep it for
-
 _log = get_logger("dqlite_node")
 
 
-def choose_address(settings: Settings, owner: int, last_address: str) -> Settings:
-    """Return the settings with an address; a cluster's only member is moved to that address.
+def private_address(directory: Path, owner: int, last_address: str) -> str:
+    """Return an abstract socket. Its name tells native/member/server/peers.c who may connect.
 
     `owner`: the user id that may connect to a private member. `last_address`: the one at which the
     starter last used this same directory, perhaps through another container. Raises NodeStartError
-    if a member with peers would become private, or if the new address cannot be bound.
+    if the member has peers.
     """
-    directory = Path(settings.data_dir)
     identity = read_identity(directory)
-    is_private = not settings.address
-    was_private = identity is None or identity.address.startswith(PRIVATE)
-    if is_private and identity and not was_private and not _may_move(directory, identity):
+    if identity and not identity.address.startswith(PRIVATE) and not _may_move(directory, identity):
         raise NodeStartError(
             f"data directory {directory} belongs to the member {identity.address}, which is not"
             " running",
@@ -42,40 +37,39 @@ def choose_address(settings: Settings, owner: int, last_address: str) -> Setting
             " --private`",
         )
 
-    if is_private:
-        address = _private_address(directory, owner, identity, last_address)
-        kept_log = settings.kept_log or PRIVATE_LOG
-        settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
+    # A copy of the directory gets another name, or clients could reach the wrong one.
+    digest = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
+    prefix = f"{PRIVATE}{owner}-{digest}-"
+    stored = identity.address if identity else ""
+    is_own = stored.startswith(f"{PRIVATE}{owner}-" if stored == last_address else prefix)
+    if is_own and not bind_problem(stored):
+        return stored
+    return prefix + secrets.token_hex(6)
 
+
+def move_if_alone(settings: Settings) -> None:
+    """Move a cluster's only member to the address of its settings.
+
+    Raises NodeStartError if that address cannot be bound.
+    """
+    directory = Path(settings.data_dir)
+    identity = read_identity(directory)
     if identity is None or (identity.address == settings.address and not is_moving(directory)):
-        return settings
+        return
+
+    was_private = identity.address.startswith(PRIVATE)
     wants_other_id = settings.node_id not in (None, identity.id, 1)
     if (settings.roles is None and not was_private) or wants_other_id:
-        return settings  # a `Node` keeps its address, and `choose_identity` says so
+        return  # a `Node` keeps its address, and `choose_identity` says so
 
     if not has_data(directory) and was_private:  # its first start was killed
         write_identity(directory, replace(identity, address=settings.address))
     elif _may_move(directory, identity):
         _move(settings, identity)
-    return settings
 
 
 def _may_move(directory: Path, identity: Identity) -> bool:
     return is_moving(directory) or is_alone(directory, identity)
-
-
-def _private_address(directory: Path, owner: int, identity: Identity | None, last: str) -> str:
-    """Return an abstract socket. Its name tells native/member/server/peers.c who may connect.
-
-    A copy of the directory gets another name, or clients could reach the wrong one.
-    """
-    digest = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
-    prefix = f"{PRIVATE}{owner}-{digest}-"
-    stored = identity.address if identity else ""
-    is_own = stored.startswith(f"{PRIVATE}{owner}-" if stored == last else prefix)
-    if is_own and not bind_problem(stored):
-        return stored
-    return prefix + secrets.token_hex(6)
 
 
 def _move(settings: Settings, identity: Identity) -> None:

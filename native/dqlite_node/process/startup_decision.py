@@ -90,7 +90,7 @@ def inspect_start(
             Resync(settings, members, replace_data),
         )
 
-    identity, is_new = choose_identity(settings)
+    identity, is_new = choose_identity(settings, members.others)
     if is_new and settings.node_id not in (None, identity.id):
         text = "node_id=%d is replaced by the random id %d, so that clusters can be distinguished"
         _log.warning("member %s: %s", settings.address, text % (settings.node_id, identity.id))
@@ -109,7 +109,7 @@ def inspect_start(
         folder = quarantine(Path(settings.data_dir))  # the others have more than this directory
         text = "member %s joins as a new member: %s; its old data is now in %s"
         _log.warning(text, settings.address, reason, folder)
-        identity, is_new = choose_identity(settings)
+        identity, is_new = choose_identity(settings, members.others)
         state = load(identity, is_new)
 
     stage = state.stage

@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -32,7 +33,8 @@ def settings_of(directory, **options):
 
 
 def inherited(directory):
-    return last_archive.with_last_archive(settings_of(directory))
+    given = settings_of(directory)
+    return replace(given, **last_archive.kept_archive(given, directory))
 
 
 @pytest.fixture
@@ -70,9 +72,9 @@ def test_copy_gets_the_archive_neither_by_itself_nor_from_a_url(start, tmp_path,
     with pytest.raises(NodeStartError, match=BOTH_READINGS):
         inherited(copy)
     with pytest.raises(NodeStartError, match=BOTH_READINGS):
-        last_archive.refuse_copy(settings_of(copy, archive="/mnt/backup"))
+        last_archive.refuse_copy(settings_of(copy, archive="/mnt/backup"), copy)
 
-    last_archive.refuse_copy(settings_of(copy, archive="/mnt/own"))
+    last_archive.refuse_copy(settings_of(copy, archive="/mnt/own"), copy)
     assert start("/mnt/own", copy) == []
     assert inherited(copy).archive == "/mnt/own"
 
@@ -83,7 +85,7 @@ def test_renamed_directory_needs_the_option_once(start, tmp_path):
     renamed = original.rename(tmp_path / "renamed")
     with pytest.raises(NodeStartError, match=BOTH_READINGS):
         inherited(renamed)
-    last_archive.refuse_copy(settings_of(renamed, archive="/mnt/backup"))
+    last_archive.refuse_copy(settings_of(renamed, archive="/mnt/backup"), renamed)
     assert start("/mnt/backup", renamed) == []
     assert inherited(renamed).archive == "/mnt/backup"
 
@@ -111,7 +113,7 @@ def test_directory_keeps_all_options_of_its_archive(start, tmp_path):
     assert inherited(link).archive == "/mnt/backup"
 
     other = settings_of(original, archive="/mnt/other")
-    assert last_archive.with_last_archive(other) == other
+    assert last_archive.kept_archive(other, original) == {}
 
 
 def test_another_container_keeps_the_archive_but_another_machine_is_refused(

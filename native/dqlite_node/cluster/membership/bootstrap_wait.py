@@ -47,8 +47,9 @@ class BootstrapWait:
     """Tracks which members the bootstrap member still waits for. The wait survives a restart."""
 
     def __init__(self, settings: Settings, members: MemberList) -> None:
-        """`settings`: as given, since a shorter list or `bootstrap=True` ends the wait sooner."""
+        """Only the given list counts, since a shorter one or `bootstrap=True` ends the wait."""
         self._settings = settings
+        self._listed_voters = first_voters(settings, settings.others)
         self._members = members
         self._path = Path(settings.data_dir, FIRST_VOTERS_FILE)
         self._voters = 0  # that it waits for
@@ -68,7 +69,7 @@ class BootstrapWait:
         if stored_id != member_id or self._settings.bootstrap:  # a recovery gives a new id
             self._end()
         else:
-            self._wait_for(min(voters, first_voters(self._settings) or voters))
+            self._wait_for(min(voters, self._listed_voters or voters))
 
     def begin(self, member_id: int, poll_peers: Callable[[], Answers]) -> None:
         """Call this before the member bootstraps a cluster."""
@@ -77,7 +78,7 @@ class BootstrapWait:
 
         # A member that joins as a spare never becomes a voter by itself.
         counts = [each.first_voters for each in poll_peers().values() if isinstance(each, Profile)]
-        voters = min(filter(None, (first_voters(self._settings), *counts)))
+        voters = min(filter(None, (self._listed_voters, *counts)))
         write_file(self._path, f"{member_id} {voters}\n".encode())
         self._wait_for(voters)
 

@@ -77,7 +77,7 @@ class Fencing:
         if self._is_private:
             return []
         earlier = self._origin.addresses if self._origin and self.is_pending else ()
-        addresses = dict.fromkeys((*self._members.addresses, *self._settings.others, *earlier))
+        addresses = dict.fromkeys((*self._members.addresses, *self._members.others, *earlier))
         return [each for each in addresses if not same(each, self._settings.address)]
 
     @property
@@ -210,7 +210,7 @@ class Fencing:
 
     def _competes(self, origin: Origin, address: str, peer: Profile) -> bool:
         """Whether the peer runs in a cluster that clients would take for this member's."""
-        if any(same(address, each) for each in self._settings.others):
+        if any(same(address, each) for each in self._members.others):
             return bool(peer.members)
         is_listed = any(same(each.address, self._settings.address) for each in peer.members)
         return is_listed and _descends(origin, peer)

@@ -9,7 +9,7 @@ silence never means that there is no cluster.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from dqlite_dbapi import Error, NodeInfo, Role
@@ -38,15 +38,16 @@ LEADER_TIMEOUT = 5.0  #: seconds to find the leader in one attempt to join
 _log = get_logger("dqlite_node")
 
 
-def choose_identity(settings: Settings) -> tuple[Identity, bool]:
+def choose_identity(settings: Settings, others: Sequence[str]) -> tuple[Identity, bool]:
     """Return the identity to start under, and whether the member has yet to join or bootstrap.
 
+    `others`: see `MemberList`.
     Raises NodeStartError if the directory belongs to another member, or has data but no identity.
     """
     directory = member_folder(settings.data_dir)
     identity = read_identity(directory)
     if identity is not None:
-        _check_identity(settings, identity)
+        _check_identity(settings, identity, has_list=bool(settings.cluster or others))
 
     if has_data(directory):
         if identity is not None:
@@ -55,7 +56,7 @@ def choose_identity(settings: Settings) -> tuple[Identity, bool]:
             check_has_identity(directory)
 
     wanted = settings.node_id
-    if wanted is not None and not settings.others:
+    if wanted is not None and not others:
         # Numbered by hand: libdqlite starts a cluster under a bootstrap id, and under any other it
         # waits until the member is added.
         role = Role.VOTER if wanted in BOOTSTRAP_IDS else Role.SPARE
@@ -65,9 +66,9 @@ def choose_identity(settings: Settings) -> tuple[Identity, bool]:
     return Identity(wanted, settings.address, Role.SPARE), True
 
 
-def _check_identity(settings: Settings, identity: Identity) -> None:
+def _check_identity(settings: Settings, identity: Identity, *, has_list: bool) -> None:
     wanted = settings.node_id
-    if wanted not in (None, identity.id) and not (settings.cluster and wanted in BOOTSTRAP_IDS):
+    if wanted not in (None, identity.id) and not (has_list and wanted in BOOTSTRAP_IDS):
         raise NodeStartError(
             f"data directory {settings.data_dir} belongs to member {identity.id}, not {wanted}"
             f" (see its {INFO_FILE})",
@@ -96,16 +97,16 @@ def _how_to_move(settings: Settings, identity: Identity) -> str:
     )
 
 
-def waiting_weight(settings: Settings) -> int:
+def waiting_weight(settings: Settings, others: Sequence[str]) -> int:
     """Return a waiting member's weight: whether it may bootstrap, and its `_fingerprint`."""
     states = {None: JoinState.AUTO, False: JoinState.JOIN, True: JoinState.BOOTSTRAP}
     state = JoinState.JOIN if _defers_to_others(settings) else states[settings.bootstrap]
-    return state << WEIGHT_BITS | _fingerprint(settings, settings.address)
+    return state << WEIGHT_BITS | _fingerprint(settings.address, (settings.address, *others))
 
 
-def _fingerprint(settings: Settings, address: str) -> int:
-    """Return a hash of the list, and of a member's address: a name may lead to another member."""
-    listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
+def _fingerprint(address: str, cluster: Sequence[str]) -> int:
+    """Return a hash of a member's address and list: a name may lead to another member."""
+    listed = ",".join(sorted({each.lower() for each in cluster}))
     digest = hashlib.sha256(f"{address.lower()} {listed}".encode()).digest()
     return int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
 
@@ -121,19 +122,20 @@ def may_bootstrap(settings: Settings, peers: MemberList) -> bool:
     Returns False if they have a cluster, which has to be joined. Raises ClusterJoinError if neither
     is certain, or if they have several clusters; its message says for whom the member waits.
     """
-    if not settings.others:
+    others = peers.others
+    if not others:
         return True
 
-    with ThreadPoolExecutor(len(settings.others)) as pool:
-        answers = list(pool.map(lambda each: _probe(peers, each), settings.others))
+    with ThreadPoolExecutor(len(others)) as pool:
+        answers = list(pool.map(lambda each: _probe(peers, each), others))
     lists = [answer for answer in answers if isinstance(answer, list)]
     if lists:
         _check_is_one_cluster(settings, lists)
         return False
 
-    for address, answer in zip(settings.others, answers, strict=True):
+    for address, answer in zip(others, answers, strict=True):
         _check_not_refused(settings, peers, address, answer)
-    return bool(settings.bootstrap) or _is_first(settings, answers)
+    return bool(settings.bootstrap) or _is_first(settings, others, answers)
 
 
 def _check_not_refused(settings: Settings, peers: MemberList, address: str, answer: object) -> None:
@@ -172,13 +174,16 @@ def _probe(peers: MemberList, address: str) -> list[NodeInfo] | int | Error:
         return error
 
 
-def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -> bool:
+def _is_first(
+    settings: Settings, others: Sequence[str], answers: list[list[NodeInfo] | int | Error]
+) -> bool:
     """Whether this member's address is the smallest of those that may bootstrap the cluster."""
-    own = waiting_weight(settings)
+    cluster = (settings.address, *others)
+    own = waiting_weight(settings, others)
     candidates = [] if own >> WEIGHT_BITS == JoinState.JOIN else [settings.address]
     missing = []
 
-    for address, answer in zip(settings.others, answers, strict=True):
+    for address, answer in zip(others, answers, strict=True):
         if isinstance(answer, Error):
             missing.append(f"{address} ({answer.message})")
         elif isinstance(answer, list):
@@ -187,8 +192,8 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} (it has data, and does not serve: its log says why)")
         elif answer >> WEIGHT_BITS not in WAITING:
             missing.append(f"{address} (it is running, but not in a cluster)")
-        elif (found := answer % (1 << WEIGHT_BITS)) != _fingerprint(settings, address):
-            missing.append(f"{address} ({_mismatch(settings, found)})")
+        elif (found := answer % (1 << WEIGHT_BITS)) != _fingerprint(address, cluster):
+            missing.append(f"{address} ({_mismatch(found, cluster)})")
         elif answer >> WEIGHT_BITS == JoinState.BOOTSTRAP:  # it does not wait for this member
             raise ClusterJoinError(
                 f"waiting for {address} to bootstrap the cluster (bootstrap=True)",
@@ -200,11 +205,11 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
     # A tiebreaker cannot tell other tiebreakers from members with bootstrap=False.
     is_fallback = not candidates and _defers_to_others(settings)
     if is_fallback:
-        candidates = [settings.address, *settings.others]
+        candidates = list(cluster)
 
     if missing:
         problem = f"waiting for the other members of the new cluster: {'; '.join(missing)}"
-        if not settings.is_listed:
+        if settings.others and not settings.is_listed:
             problem += f"; {settings.address}, this member's address, is not in its own list"
     elif not candidates:
         problem = "no member may bootstrap the cluster: all have bootstrap=False (--no-bootstrap)"
@@ -221,10 +226,10 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
     )
 
 
-def _mismatch(settings: Settings, fingerprint: int) -> str:
+def _mismatch(fingerprint: int, cluster: Sequence[str]) -> str:
     """Say why a waiting member has another fingerprint than the one that was asked for."""
-    for address in (settings.address, *settings.others):
-        if fingerprint == _fingerprint(settings, address):
+    for address in cluster:
+        if fingerprint == _fingerprint(address, cluster):
             return f"that address leads to the member {address}"
     return "it was started with another list of members, or runs another release"
 
@@ -247,7 +252,7 @@ def join(
 
     Raises NoLeader, other errors of the client, ClusterJoinError if id or address are taken.
     """
-    client = peers.client(LEADER_TIMEOUT, settings.others)
+    client = peers.client(LEADER_TIMEOUT, peers.others)
     members = client.cluster()
     _check_id_is_free(settings, node_id, members)
 
@@ -279,7 +284,7 @@ def _check_address_is_free(settings: Settings, peers: MemberList, member: NodeIn
     """Raise ClusterJoinError if another process than this one answers at the member's address."""
     answer = _probe(peers, settings.address)
     _check_not_refused(settings, peers, settings.address, answer)
-    if not isinstance(answer, Error) and answer != waiting_weight(settings):
+    if not isinstance(answer, Error) and answer != waiting_weight(settings, peers.others):
         raise ClusterJoinError(
             f"another process is running at {settings.address} as member {member.id}",
             address=settings.address,

@@ -7,6 +7,7 @@ them. Their text must stay the same in later versions, or an upgrade would look 
 from __future__ import annotations
 
 import re
+from collections.abc import Sized
 
 from dqlite_dbapi import Role
 from dqlite_dbapi.protocol.profile import NONE, SQLITE
@@ -56,7 +57,7 @@ def shared_settings(settings: Settings) -> dict[str, str]:
     return {name: value or NONE for name, value in texts.items()}
 
 
-def wanted_voters(settings: Settings) -> int:
+def wanted_voters(settings: Settings, others: Sized) -> int:
     """Return how many voters the cluster should have, or 0 if the settings do not say.
 
     The default counts only as far as there are machines: a single member is a cluster, too.
@@ -64,12 +65,12 @@ def wanted_voters(settings: Settings) -> int:
     default = RoleOptions().voters
     if settings.roles is not None and settings.roles.voters != default:
         return settings.roles.voters
-    return min(default, len(settings.others) + 1) if settings.others else 0
+    return min(default, len(others) + 1) if others else 0
 
 
-def first_voters(settings: Settings) -> int:
+def first_voters(settings: Settings, others: Sized) -> int:
     """Return how many voters the listed members become when they join, or 0 without a list."""
-    size = len(settings.others) + 1
+    size = len(others) + 1
     if size == 1:
         return 0
     if settings.roles is not None:

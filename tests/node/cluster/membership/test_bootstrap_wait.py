@@ -48,7 +48,7 @@ def lacking_one(hosts, eventually):
     three.addresses.sort()  # the first one founds
     address = three.addresses[2]
     settings = Settings(address, address, "unused", None, 2, cluster=tuple(three.addresses))
-    with closing(StubServer(waiting_weight(settings), 0, Profile)) as room:
+    with closing(StubServer(waiting_weight(settings, settings.others), 0, Profile)) as room:
         room.bind(address)
         room.start()
         for number in (0, 1):

@@ -112,7 +112,7 @@ def test_member_waits_for_a_peer_that_has_the_bootstrap_option(hosts):
     two = hosts(2)
     first, second = sorted(two.addresses)
     forced = Settings(second, second, "", None, 1, tuple(two.addresses), bootstrap=True)
-    room = StubServer(waiting_weight(forced), failure_domain=0)
+    room = StubServer(waiting_weight(forced, [first]), failure_domain=0)
     room.bind(second)
     room.start()
     other = two.make(two.addresses.index(first))
@@ -129,7 +129,8 @@ def test_member_does_not_bootstrap_while_an_address_leads_to_another_member(host
     listed = tuple(sorted(three.addresses))
     with ExitStack() as stack:
         for address, owner in ((listed[1], listed[answering]), (listed[2], listed[2])):
-            weight = waiting_weight(Settings(owner, owner, "", None, 1, listed))
+            settings = Settings(owner, owner, "", None, 1, listed)
+            weight = waiting_weight(settings, settings.others)
             room = stack.enter_context(closing(StubServer(weight, failure_domain=0)))
             room.bind(address)
             room.start()

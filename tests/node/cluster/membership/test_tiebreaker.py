@@ -23,7 +23,7 @@ from dqlite_node import App, Node, NodeError
 from dqlite_node.cluster.membership import join, tiebreaker
 from dqlite_node.embedded_member import SharedMember
 from dqlite_node.errors import ClusterJoinError
-from dqlite_node.process.option_conflicts import read_options
+from dqlite_node.process.option_conflicts import options_of, read_settings
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.leaders import STEADY
@@ -97,18 +97,20 @@ def test_a_tiebreaker_bootstraps_only_if_no_other_member_may(tiebreakers, first)
 
     bootstrapping = []
     for member in members:
-        answers = [join.waiting_weight(other) for other in members if other is not member]
+        answers = [
+            join.waiting_weight(other, other.others) for other in members if other is not member
+        ]
         with suppress(ClusterJoinError):
-            assert join._is_first(member, answers)
+            assert join._is_first(member, member.others, answers)
             bootstrapping.append(member.address[0])
     assert bootstrapping == [first]
 
 
 def test_a_tiebreaker_names_the_option_that_keeps_the_servers_from_bootstrapping():
     servers = [new_member(address, bootstrap=False) for address in ADDRESSES[:2]]
-    answers = [join.waiting_weight(server) for server in servers]
+    answers = [join.waiting_weight(server, server.others) for server in servers]
     with pytest.raises(ClusterJoinError, match=r"waiting for a:9001 .* bootstrap=False"):
-        join._is_first(new_member("c:9001", tiebreaker=True), answers)
+        join._is_first(new_member("c:9001", tiebreaker=True), ADDRESSES[:2], answers)
 
 
 @pytest.mark.slow
@@ -145,7 +147,7 @@ def test_weight_changed_at_run_time_decides_whether_the_tiebreaker_hands_over(
 )
 def test_only_a_tiebreaker_without_a_weight_gets_a_high_one(given, weight):
     for member in (App("unused", **given).node, SharedMember("unused", **given)):
-        roles = read_options(member._wanted_options())["roles"]
+        roles = options_of(read_settings(member._wanted_options()))["roles"]
         # Earlier releases that share the directory refuse any other name here.
         assert roles == {"voters": 3, "standbys": 3, "interval": 10, "weight": weight}
 

@@ -10,7 +10,7 @@ import pytest
 from dqlite_node import App
 from dqlite_node.data.log.segments import closed_segments, read_segment, write_segment
 from dqlite_node.data.offline.merge_segments import MAX_SMALL, merge_segments
-from dqlite_node.process.start_address import PRIVATE_LOG
+from dqlite_node.process.place import PRIVATE_LOG
 from dqlite_node.restore.restore import check_all
 from tests.support.directories import content_of, sql_in
 
