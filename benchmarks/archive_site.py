@@ -24,7 +24,7 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
 from dqlite_node.cli.time_format import NEWEST
 from dqlite_node.data.directory.contents import read_identity
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file
 from tests.releases.builds import Release
 from tests.support.launchers import of_release, running_first, with_constants

@@ -22,7 +22,7 @@ import pytest
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.retry import run_transaction
 from dqlite_node import LocalCluster
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file
 from tests.support.disks import Disks
 

@@ -16,8 +16,8 @@ from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.objects import decode_segment
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.commit_states import first_commit_after
-from dqlite_node.restore.reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member, survey
 from tests.support.leaders import PATIENT
 from tests.support.waiting import wait_until

@@ -14,7 +14,7 @@ from dqlite_dbapi.wire.constants import ROWS_PART, LockOperation, Request, Respo
 from dqlite_dbapi.wire.frames import Frame
 from dqlite_node import Node
 from dqlite_node.archive.objects import decode_segment
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.support.everything import SCHEMA, VALUES
 from tests.support.leaders import PATIENT
 from tests.support.parking import BEGIN

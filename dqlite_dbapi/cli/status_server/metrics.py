@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from dqlite_dbapi import Health, Load, Role
-from dqlite_dbapi.cli.status_server.history import CheckResult
+from dqlite_dbapi.cli.status_server.recent_checks import CheckResult
 from dqlite_dbapi.util.data_directory import member_folder
 
 _ROLES = (*(role.name.lower() for role in Role), "unknown")

@@ -14,9 +14,9 @@ from prometheus_client import exposition
 from dqlite_dbapi import Client, Error, Health, Inspection
 from dqlite_dbapi.cli.status import DOWN, UNKNOWN, state_of
 from dqlite_dbapi.cli.status_server import page
-from dqlite_dbapi.cli.status_server.history import HealthPoller, History
 from dqlite_dbapi.cli.status_server.httpd import Forms, HttpResponse, Routes
 from dqlite_dbapi.cli.status_server.metrics import Metrics
+from dqlite_dbapi.cli.status_server.recent_checks import HealthPoller, History
 
 _ASSETS = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
 #: `/readyz` fails if the last check is older than three checks and two seconds.

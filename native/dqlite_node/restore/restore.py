@@ -56,10 +56,10 @@ from dqlite_node.data.offline.recovery import make_sole_member
 from dqlite_node.data.overwrite_detection import check_not_mixed, note_change, rescue_warning
 from dqlite_node.data.verification_result import read_copy_status
 from dqlite_node.errors import ArchiveError, NodeError
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.database_builder import BATCH_PAGES, Builder, Period, Survey
 from dqlite_node.restore.history_reader import HISTORY_HINT, TOO_OLD, MemberHistory
 from dqlite_node.restore.output_files import RestoreFiles
-from dqlite_node.restore.reader import Archive
 
 NO_DATABASE = "there was no database at that time"
 _FIRST_TERM = 1

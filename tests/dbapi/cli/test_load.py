@@ -14,8 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.cli.status import as_json, table_lines
 from dqlite_dbapi.cli.status_server import page
-from dqlite_dbapi.cli.status_server.history import History
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
+from dqlite_dbapi.cli.status_server.recent_checks import History
 from dqlite_node import LocalCluster
 from tests.support.status_site import ask, served, until
 from tests.support.waiting import wait_until

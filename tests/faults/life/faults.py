@@ -9,7 +9,7 @@ from contextlib import suppress
 from dqlite_dbapi import Error
 from dqlite_node import NodeStartError
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.faults.life import bucket
 from tests.faults.life.application import patiently
 from tests.faults.life.causes import Causes

@@ -24,7 +24,7 @@ from dqlite_dbapi import Error, Role, run_transaction
 from dqlite_node.archive.generation import Generation
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.log.segments import closed_segments
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member, survey
 from tests.faults import chains
 from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_chain, read_rows, require

@@ -16,7 +16,7 @@ from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Start
 from dqlite_node.archive.owner import NotOwner
 from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.made_up import store_base
 from tests.node.archive.test_damage import write
 

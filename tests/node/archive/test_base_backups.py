@@ -16,7 +16,7 @@ from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Jump
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.made_up import follow, restored
 
 pytestmark = pytest.mark.slow

@@ -24,7 +24,7 @@ from dqlite_node.archive.objects import Position, Start
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.test_archive import (

@@ -14,7 +14,7 @@ from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError, LogCut
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.made_up import follow, restored
 from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number, numbers

@@ -11,7 +11,7 @@ from dqlite_node.archive.branches import add_branch, branches, close_branches
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import BaseBackup, Cluster, Previous, Start, Term, segment_name
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.made_up import check, follow, store_base
 from tests.node.archive.test_damage import write
 from tests.node.restore.test_chosen_side import commits, store

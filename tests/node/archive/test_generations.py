@@ -22,7 +22,7 @@ from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.made_up import check, follow, restored, store_base
 from tests.node.archive.test_archive import (

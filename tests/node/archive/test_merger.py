@@ -22,8 +22,8 @@ from dqlite_node.archive.store_watch import StoreWatch
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS, Tick, jumps_in
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.database_builder import Builder
-from dqlite_node.restore.reader import Archive
 from dqlite_node.restore.replay import Mismatch
 from tests.node.archive.made_up import FIRST_STAMP, Pages, check, follow, restored, store_base
 from tests.node.archive.test_damage import refusals, write

@@ -11,7 +11,7 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_node import App, LocalCluster
 from dqlite_node.archive.objects import index_of, last_of
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file
 from tests.node.archive.test_archive import PATIENT_STOP, SOON, begin
 from tests.node.archive.test_merger import SLOW_BUCKET

@@ -15,7 +15,7 @@ from dqlite_node.archive import merger
 from dqlite_node.archive.base_backups import remove_older
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.conftest import KEYS
 from tests.node.archive.made_up import restored, store_base
 from tests.node.archive.test_damage import write

@@ -24,7 +24,7 @@ from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_file, restore_member
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 

@@ -19,13 +19,13 @@ from dqlite_node.cli.history import history as history_command
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.directory.contents import START_SPACE, DiskSpace
-from dqlite_node.data.history import retention, undo_pages
+from dqlite_node.data.history import old_pages, retention
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.errors import ArchiveError
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.database_builder import Builder, Survey
 from dqlite_node.restore.history_reader import TOO_OLD
 from dqlite_node.restore.output_files import RestoreFiles
-from dqlite_node.restore.reader import Archive
 from dqlite_node.restore.restore import survey, try_each
 from tests.node.archive.made_up import (
     FIRST_STAMP,
@@ -53,9 +53,9 @@ def without_syncs(monkeypatch):
 def small(monkeypatch):
     """Steps of one segment or transaction, which are large from some pages on."""
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
-    monkeypatch.setattr(undo_pages, "MAX_UNCHUNKED", 8 * PAGE)
-    monkeypatch.setattr(undo_pages, "CHUNK_PAGES", 3)
-    monkeypatch.setattr(undo_pages, "_READ_SIZE", 100)
+    monkeypatch.setattr(old_pages, "MAX_UNCHUNKED", 8 * PAGE)
+    monkeypatch.setattr(old_pages, "CHUNK_PAGES", 3)
+    monkeypatch.setattr(old_pages, "_READ_SIZE", 100)
     monkeypatch.setattr(retention, "LARGE_UNDO", 16 * PAGE)
 
 
@@ -310,9 +310,9 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
         "archive.objects.PREFETCH_BYTES",
         "archive.writer.MAX_BYTES",
         "data.checkpoint.apply.BATCH_BYTES",
-        "data.history.undo_pages.CHUNK_PAGES",
-        "data.history.undo_pages._READ_SIZE",
-        "data.history.undo_pages.MAX_UNCHUNKED",
+        "data.history.old_pages.CHUNK_PAGES",
+        "data.history.old_pages._READ_SIZE",
+        "data.history.old_pages.MAX_UNCHUNKED",
         "data.history.retention.LARGE_UNDO",
         "data.log.reader._READ_SIZE",
         "data.base.reader.READ_SIZE",

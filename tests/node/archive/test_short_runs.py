@@ -27,7 +27,7 @@ from dqlite_node.data.base.page_changes import now
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.history.clock_jumps import Jump
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from dqlite_node.restore.restore import restore_member
 from tests.node.archive.made_up import restored
 from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number

@@ -21,7 +21,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpoint.checkpointer import Checkpointer
 from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.made_up import restored
 from tests.node.archive.test_archive import begin, insert
 from tests.node.archive.test_damage import write

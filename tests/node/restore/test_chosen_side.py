@@ -17,7 +17,7 @@ from dqlite_node.archive.peer_queries import Peers
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 from tests.node.archive.made_up import follow, restored
 from tests.node.archive.test_damage import write
 

@@ -11,7 +11,7 @@ import pytest
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Entry, encode_segment
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.data.checkpoint import apply as base_module
-from dqlite_node.data.history import log_scan, undo_pages
+from dqlite_node.data.history import log_scan, old_pages
 from dqlite_node.data.history import store as history_module
 from dqlite_node.data.log.repair import repair_log
 from dqlite_node.data.log.segments import closed_segments
@@ -50,7 +50,7 @@ def small(monkeypatch):
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, lambda _file: None)
     monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
-    monkeypatch.setattr(undo_pages, "MAX_UNCHUNKED", 8 * PAGE)
+    monkeypatch.setattr(old_pages, "MAX_UNCHUNKED", 8 * PAGE)
     monkeypatch.setattr(history_module, "MAX_COPIED", 4 * PAGE)
     monkeypatch.setattr(log_scan, "POLL_INTERVAL", 0)
 

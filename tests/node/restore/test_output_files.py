@@ -14,7 +14,7 @@ from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.objects import Start
 from dqlite_node.data.base.checkpoint_record import CheckpointRecord
 from dqlite_node.data.log.packed_segment import PackedSegment
-from dqlite_node.restore.reader import Archive
+from dqlite_node.restore.archive_reader import Archive
 
 pytestmark = pytest.mark.slow
 
