@@ -87,7 +87,7 @@ def _reopen(
     try:
         if loss.begin is not None:
             yield from execute(loss.begin, ())
-            transaction.is_implicit = loss.is_implicit
+            transaction.reopened(loss)
         for name in savepoints:
             yield from execute(lookup(f"SAVEPOINT {quoted(name)}"), (), implicit=False)
     except BaseException:

@@ -80,7 +80,7 @@ def _lock(driver: Driver, context: Context, begin: str) -> None:
     is_early = transaction.is_early or not transaction.is_open  # SQLite ignores FOR UPDATE
     try:
         take_write_lock(driver, begin)
-        transaction.is_early = is_early
+        transaction.locked_for_read(was_early=is_early)
     except BusySnapshot:
         # Another connection has committed since this one has read. If only a savepoint has begun
         # the transaction, the program has not asked for one snapshot: begin again with a new one.

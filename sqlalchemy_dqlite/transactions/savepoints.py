@@ -25,14 +25,14 @@ def keep(connection: Connection, name: str) -> bool:
         return False
     if not policy.kinds or policy.reads_begin:
         return False
-    transaction.kept_savepoints[name] = transaction.commits_sent
+    transaction.savepoint_kept(name)
     return True
 
 
 def release(connection: Connection, name: str) -> bool:
     """Forget a savepoint, and return True, if it was not sent."""
     transaction = connection.connection.control.transaction
-    if _end(transaction.kept_savepoints, name) is None or name in transaction.savepoints:
+    if transaction.kept_savepoint_ended(name) is None or name in transaction.savepoints:
         return False
     return transaction.loss is None  # else the driver has to report that
 
@@ -41,20 +41,12 @@ def roll_back_to(connection: Connection, name: str) -> bool:
     """Roll back, and return True, if a savepoint is kept and no commit has followed it."""
     control: Control = connection.connection.control
     transaction = control.transaction
-    if _end(transaction.kept_savepoints, name) != transaction.commits_sent:
+    if transaction.kept_savepoint_ended(name) != transaction.commits_sent:
         return False
     if transaction.needs_rollback or transaction.loss:
         state_of(control).of_statement = None
         connection.exec_driver_sql("ROLLBACK").close()  # unlike `rollback()`, this keeps results
     return True
-
-
-def _end(kept: dict[str, int], name: str) -> int | None:
-    """Remove a savepoint, and all later ones; return its value."""
-    found = kept.get(name)
-    while name in kept:
-        kept.popitem()
-    return found
 
 
 def show_to_migration(connection: Connection) -> None:
