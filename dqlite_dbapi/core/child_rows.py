@@ -42,7 +42,7 @@ def count_allowed(executor: LeaderSession, texts: Sequence[str]) -> Flow[int]:
     Raises `NotSupportedError` if it may not get the first.
     """
     session = executor.session
-    is_guarded = executor.are_keys_on and not (
+    is_guarded = executor.settings.are_keys_on and not (
         executor.options.has_sqlite_scheme or executor.is_read_only
     )
     parents: _Parents | None = None
