@@ -18,7 +18,7 @@ from benchmarks import archive_requests
 from benchmarks.worlds import member_clocks
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse, split_address
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries
 from dqlite_dbapi.protocol.effects import Flow, Open
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
@@ -217,7 +217,7 @@ class Run:
 
     def _lag(self) -> float | None:
         """Return the seconds for which the archive has been incomplete, or None while it starts."""
-        return self._io.run(membership.archive_age(self._session))
+        return self._io.run(member_queries.archive_age(self._session))
 
     def _count(self, table: str) -> int:
         ((count,),) = self._db.execute(f"SELECT count(*) FROM {table}")

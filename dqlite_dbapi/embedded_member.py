@@ -27,7 +27,7 @@ from dqlite_dbapi.errors import Error, InterfaceError, NoLeader, NotSupportedErr
 from dqlite_dbapi.nodestore import MemoryNodeStore, shared_store
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import Call, Flow
-from dqlite_dbapi.protocol.membership import NOT_FOUND
+from dqlite_dbapi.protocol.member_queries import NOT_FOUND
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.forks import after_fork, notice_fork
 

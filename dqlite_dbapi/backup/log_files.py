@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from dqlite_dbapi.backup.checkpoint_file import decode_checkpoint
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import CHECKPOINT
+from dqlite_dbapi.protocol.member_queries import CHECKPOINT
 from dqlite_dbapi.wire import log
 from dqlite_dbapi.wire.log import VERSION_SIZE, Entry, Segment, Segments
 

@@ -15,7 +15,7 @@ from dqlite_dbapi.cli.status import describe_member, first_health
 from dqlite_dbapi.cli.url_argument import Seconds, UrlCommand, health_timeout_option, url_argument
 from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import LOGIN_LATER, OperationalError
-from dqlite_dbapi.protocol.membership import NOT_FOUND
+from dqlite_dbapi.protocol.member_queries import NOT_FOUND
 from dqlite_dbapi.protocol.profile import NOT_SERVING_YET
 
 _POLL_INTERVAL = 0.2  # seconds between two checks

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dqlite_dbapi.errors import Error
-from dqlite_dbapi.protocol import commits, membership
+from dqlite_dbapi.protocol import commits, member_queries
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Flow, Open
 from dqlite_dbapi.protocol.session import Session
@@ -65,7 +65,7 @@ class RequestProgress:
         yield from session.open(None, lists=False)
 
         if self._counts_running or self._counts_starts:
-            for statement in (yield from membership.inspect(session)).statements:
+            for statement in (yield from member_queries.inspect(session)).statements:
                 if statement.session == number:
                     age = 0 if self._counts_running else statement.seconds
                     self._advanced_at = time.monotonic() - age

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_value
+from dqlite_dbapi.protocol.member_queries import read_value
 from dqlite_dbapi.protocol.session import Session
 
 _COMMITS = "SELECT dqlite_commits()"

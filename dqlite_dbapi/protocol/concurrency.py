@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_counters
+from dqlite_dbapi.protocol.member_queries import read_counters
 from dqlite_dbapi.protocol.session import Session
 
 _COUNTS = "SELECT dqlite_concurrent()"

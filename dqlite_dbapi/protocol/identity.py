@@ -12,7 +12,7 @@ from typing import Protocol
 
 from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.options.names import has_host_name
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries
 from dqlite_dbapi.protocol.effects import Flow, Open, Race
 from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import Session
@@ -88,7 +88,7 @@ def check_name(session: Session) -> Flow[None]:
     """Raise `OperationalError` if a member's host name has led to another member of its cluster."""
     if not session.members or not has_host_name(session.address):
         return
-    number = yield from membership.member_id(session)
+    number = yield from member_queries.member_id(session)
     if reason := wrong_member(session.address, number, session.members):
         session.drop()  # so that it is not kept for the next call
         hint = "start that member if it is down; else check what its host name resolves to"
@@ -146,7 +146,7 @@ def greet_member(
             return session
 
         # A new member may have an outdated list, which does not contain it yet.
-        number = yield from membership.member_id(session)
+        number = yield from member_queries.member_id(session)
         listed_at = [each.address for each in session.members if each.id == number]
         if number in ids and listed_at in ([], [address]):
             return session

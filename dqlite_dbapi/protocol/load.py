@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_value
+from dqlite_dbapi.protocol.member_queries import read_value
 from dqlite_dbapi.protocol.session import Session
 
 _LOAD = "SELECT dqlite_workload()"

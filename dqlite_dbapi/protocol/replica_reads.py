@@ -21,7 +21,8 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol.effects import Flow, Limit, Race, Sleep
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_disjoint, greet
 from dqlite_dbapi.protocol.leader.search import RACE_WIDTH, refusal_among
-from dqlite_dbapi.protocol.membership import NOT_FOUND, UNKNOWN_REQUEST, is_leader
+from dqlite_dbapi.protocol.member_queries import NOT_FOUND, UNKNOWN_REQUEST
+from dqlite_dbapi.protocol.membership import is_leader
 from dqlite_dbapi.protocol.nodestore_interface import MemberView
 from dqlite_dbapi.protocol.session import RowChunk, Session, SessionState
 from dqlite_dbapi.sql import Statement

@@ -21,7 +21,7 @@ from dqlite_dbapi.errors import (
     PermissionDenied,
 )
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE, check_database
-from dqlite_dbapi.protocol import login, membership, profile
+from dqlite_dbapi.protocol import login, member_queries, profile
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response
@@ -120,7 +120,9 @@ def _encode_databases(databases: Iterable[str], role: str | None) -> str:
 def _existing(name: str, row: Row | None) -> Row:
     if row is None:
         hint = "`dqlite-py user list` shows the users"
-        raise OperationalError(f"there is no user {name!r}", code=membership.NOT_FOUND, hint=hint)
+        raise OperationalError(
+            f"there is no user {name!r}", code=member_queries.NOT_FOUND, hint=hint
+        )
     return row
 
 

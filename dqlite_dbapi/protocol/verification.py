@@ -14,7 +14,7 @@ from dqlite_dbapi.errors import (
     PermissionDenied,
     ProtocolViolation,
 )
-from dqlite_dbapi.protocol import membership, profile
+from dqlite_dbapi.protocol import member_queries, membership, profile
 from dqlite_dbapi.protocol.effects import Flow, timed_out
 from dqlite_dbapi.protocol.fan_out import FanOut, Job, poll_pause
 from dqlite_dbapi.protocol.identity import greet_member
@@ -296,14 +296,14 @@ class Comparison:
         began = self._clock()
         is_asked = (yield from membership.own_address(session)) in scrub.addresses
         try:
-            text = yield from membership.read_value(session, _SCRUB, int(is_asked))
+            text = yield from member_queries.read_value(session, _SCRUB, int(is_asked))
         except NotSupportedError:
             return not is_asked
 
         wanted, done, is_damaged = json.loads(text)
         while is_asked and done < wanted and self._clock() < began + scrub.timeout:
             yield poll_pause(self._clock() - began)
-            text = yield from membership.read_value(session, _SCRUB, 0)
+            text = yield from member_queries.read_value(session, _SCRUB, 0)
             _, done, is_damaged = json.loads(text)
 
         if is_damaged:
@@ -313,11 +313,11 @@ class Comparison:
     def _request(self, session: Session, entry: int) -> Flow[int]:
         """Ask for the checksums at `entry`, or for none with 0; return the last applied entry."""
         values = (self._token, entry, int(not self._quick))
-        return int((yield from membership.read_value(session, _REQUEST, *values)))
+        return int((yield from member_queries.read_value(session, _REQUEST, *values)))
 
     def _state(self, session: Session) -> Flow[_State]:
         """Poll the member's progress. Without polls it would drop the request."""
-        text = yield from membership.read_value(session, _STATE, self._token)
+        text = yield from member_queries.read_value(session, _STATE, self._token)
         return _State(**json.loads(text))
 
     def _total(self, session: Session, entry: int, wait: float) -> Flow[str | None]:
@@ -349,7 +349,9 @@ class Comparison:
 
     def _databases(self, session: Session) -> Flow[dict[str, str] | None]:
         pairs: list[tuple[str, str]] = []
-        while text := (yield from membership.read_value(session, _LIST, self._token, len(pairs))):
+        while text := (
+            yield from member_queries.read_value(session, _LIST, self._token, len(pairs))
+        ):
             if not (batch := json.loads(text)):
                 return dict(pairs)
             pairs += [(str(name), str(checksum)) for name, checksum in batch]

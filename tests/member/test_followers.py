@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi import Client, connect
-from dqlite_dbapi.protocol.membership import HOLD
+from dqlite_dbapi.protocol.member_queries import HOLD
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 import pytest
 
 from dqlite_dbapi import Client, connect
-from dqlite_dbapi.protocol.membership import CHECKPOINT, DONE
+from dqlite_dbapi.protocol.member_queries import CHECKPOINT, DONE
 from dqlite_dbapi.wire.log import Segment
 from dqlite_node import LocalCluster
 from dqlite_node.binding import libdqlite

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from typing import BinaryIO, NamedTuple
 
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.protocol.membership import UNKNOWN_REQUEST
+from dqlite_dbapi.protocol.member_queries import UNKNOWN_REQUEST
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import HANDSHAKE, HEADER
 

@@ -10,7 +10,7 @@ import re
 from pathlib import Path
 
 from dqlite_dbapi.errors import DAMAGED_PAGE, OperationalError
-from dqlite_dbapi.protocol.membership import REPAIR
+from dqlite_dbapi.protocol.member_queries import REPAIR
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.data.checkpoint.page_check import RANGE_PAGES, StoredDatabase
 from dqlite_node.data.directory.file_names import BASE_AND_LOG

@@ -23,7 +23,7 @@ from dqlite_dbapi.errors import NOT_LEADER, SQLITE_ERROR
 from dqlite_dbapi.network.local_accounts import Peer
 from dqlite_dbapi.network.sockets import shut
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.protocol.membership import FILES, PROFILE, READ_CHUNK
+from dqlite_dbapi.protocol.member_queries import FILES, PROFILE, READ_CHUNK
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer

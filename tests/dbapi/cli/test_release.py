@@ -14,7 +14,7 @@ from dqlite_dbapi import Client, OperationalError, __version__
 from dqlite_dbapi.cli.status import as_json, table_lines
 from dqlite_dbapi.cli.status_server import page
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries
 from dqlite_dbapi.protocol.health import Probe, Survey
 from dqlite_node import LocalCluster
 from tests.support.waiting import wait_until
@@ -57,7 +57,7 @@ def test_the_commands_show_the_release(run, single):
 def test_members_that_report_no_release_are_shown_as_unknown(cluster, monkeypatch):
     """One has a profile without it, as in 0.1.0; one has none, as those of other programs."""
     earlier, foreign, usual = cluster.addresses
-    ask = membership.profile
+    ask = member_queries.profile
 
     def altered(session):
         told = json.loads((yield from ask(session)))
@@ -67,7 +67,7 @@ def test_members_that_report_no_release_are_shown_as_unknown(cluster, monkeypatc
             del told["release"]
         return json.dumps(told)
 
-    monkeypatch.setattr(membership, "profile", altered)
+    monkeypatch.setattr(member_queries, "profile", altered)
     with Client(cluster.addresses) as client:
         health = client.health(30)
     found = {each["address"]: each["release"] for each in as_json(health)["members"]}

@@ -11,7 +11,7 @@ import pytest
 from dqlite_dbapi import Client, NoLeader, connect
 from dqlite_dbapi.backup.source_member import Sources
 from dqlite_dbapi.options import parse
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import LocalCluster
 from dqlite_node.errors import ArchiveError
@@ -82,7 +82,7 @@ def test_copies_ask_the_successor_of_a_replaced_leader(way, three, tmp_path, mon
         return False
 
     write(three, "INSERT INTO t VALUES ('last')")
-    monkeypatch.setattr(membership, "is_up_to_date", replace_first_leader)
+    monkeypatch.setattr(member_queries, "is_up_to_date", replace_first_leader)
     assert copied_values(way, three, tmp_path / way, 60) == ["last"]
     assert asked[0] != asked[-1] == three.wait_leader()
     assert "no majority" not in caplog.text

@@ -19,7 +19,7 @@ from pathlib import Path
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, OperationalError, Role
 from dqlite_dbapi.backup.log_files import Damaged
 from dqlite_dbapi.backup.source_member import best_first
-from dqlite_dbapi.protocol.membership import HOLD
+from dqlite_dbapi.protocol.member_queries import HOLD
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import Segment, Segments

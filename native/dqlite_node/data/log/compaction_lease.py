@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from dqlite_dbapi import Client, Error, Timeout
-from dqlite_dbapi.protocol.membership import DONE, LEASE, new_lease
+from dqlite_dbapi.protocol.member_queries import DONE, LEASE, new_lease
 
 
 @contextmanager

@@ -6,7 +6,7 @@ import pytest
 
 from dqlite_dbapi import ClusterConflict
 from dqlite_dbapi.nodestore import MemoryNodeStore
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries, membership
 from dqlite_dbapi.protocol.leader.same_cluster_check import GRACE
 from dqlite_dbapi.protocol.leader.search import LeaderSearch
 from dqlite_dbapi.wire.responses import ListedMember
@@ -26,7 +26,7 @@ class Clusters(ScriptedCluster):
 
     def answers(self, address, messages=b""):
         if b"dqlite_id" in messages:
-            return failure(membership.UNKNOWN_REQUEST, "unknown request")
+            return failure(member_queries.UNKNOWN_REQUEST, "unknown request")
         return server(self.members[address]) + listing(self._lists[address])
 
     def leader(self, store):

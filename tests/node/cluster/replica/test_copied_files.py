@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import member_queries
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire import log
 from dqlite_node import LocalCluster
@@ -141,14 +141,14 @@ def test_checkpoint_record_is_read_whole_while_it_is_being_replaced(
         path = member.data_dir / "base" / "mark"
         path.parent.mkdir(exist_ok=True)
         write_file(path, marks[0])
-        read = membership._read
+        read = member_queries._read
 
         def read_and_replace(*arguments):
             found = yield from read(*arguments)
             write_file(path, marks[1])
             return found
 
-        monkeypatch.setattr(membership, "_read", read_and_replace)
+        monkeypatch.setattr(member_queries, "_read", read_and_replace)
         parts = []
         client.read_file(member.address, "base/mark", 0, 1 << 30, parts.append)
         path.unlink()
