@@ -3,7 +3,7 @@
 Their names and columns are stored data: existing tables must stay usable as they are.
 """
 
-#: The tokens of `run_transaction`; see `core.retry`. `dqlite-py undo` keeps its records there too.
+#: The tokens of `run_transaction`, see `core.exactly_once`; and the records of `dqlite-py undo`.
 TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
 #: The progress of a restore or of a script's load; see `loading.restore`.
 LOAD_TABLE = "dqlite_load"

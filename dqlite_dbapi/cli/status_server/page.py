@@ -12,7 +12,7 @@ from rich import filesize
 from dqlite_dbapi import DatabaseLoad, Health, Inspection, LoadFigures, MemberHealth
 from dqlite_dbapi.cli.status import STATES, busiest_locks, describe_member, describe_reach, state_of
 from dqlite_dbapi.cli.status_server.recent_checks import LOAD_SECONDS, HistoryView, LogEntry, Sample
-from dqlite_dbapi.protocol.load import format_rate
+from dqlite_dbapi.protocol.load_figures import format_rate
 from dqlite_dbapi.sql import without_values
 
 _ICONS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Connection
-from dqlite_dbapi.core.retry import DDL
+from dqlite_dbapi.core.exactly_once import DDL
 from dqlite_dbapi.sql.internal_tables import TOKEN_TABLE
 from dqlite_node.undo.errors import Refused
 from dqlite_node.undo.references import Database

@@ -10,7 +10,7 @@ from typing import Any
 
 from dqlite_dbapi import retry
 from dqlite_dbapi.aio import retry as aio_retry
-from dqlite_dbapi.core import retry as token
+from dqlite_dbapi.core import exactly_once as token
 from dqlite_dbapi.core.commit_outcome import OutcomeTracker
 from dqlite_dbapi.protocol.receipts import Status
 

@@ -10,7 +10,13 @@ import pytest
 from hypothesis import find, given, settings
 from hypothesis import strategies as st
 
-from dqlite_dbapi.core.retry import DDL, Policy, TransactionAttempts, TransactionToken, resolve
+from dqlite_dbapi.core.exactly_once import (
+    DDL,
+    Policy,
+    TransactionAttempts,
+    TransactionToken,
+    resolve,
+)
 from dqlite_dbapi.errors import (
     Busy,
     CommitUnknown,
@@ -111,7 +117,7 @@ def look_or_insert(database, token, keep, clocks, give_up):
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", [assume(False), assume(True), only_look, look_or_insert])
 def test_model_checker_catches_broken_outcome_resolution(monkeypatch, mutant):
-    monkeypatch.setattr("dqlite_dbapi.core.retry.resolve", mutant)
+    monkeypatch.setattr("dqlite_dbapi.core.exactly_once.resolve", mutant)
     settled = find(SCHEDULES, lambda schedule: violation(schedule) is not None)
     assert violation(settled) is not None
 

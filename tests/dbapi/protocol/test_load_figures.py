@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dqlite_dbapi import LoadFigures
-from dqlite_dbapi.protocol import load
+from dqlite_dbapi.protocol import load_figures
 
 NOTHING = dict.fromkeys((*LoadFigures._fields, "lock_avoidable", "turn_wait"), 0.0)
 FULL = {"commits": 48, "lock_held": 0.99, "lock_idle": 0.96, "lock_avoidable": 0.96, "lock_wait": 7}
@@ -14,7 +14,7 @@ TURNS = {"commits": 3, "lock_held": 0.1, "lock_idle": 0.05, "lock_wait": 7, "tur
 
 def advice(rates, turns=()):
     entry = {"name": "shop", "size": 1, "counters": NOTHING, "rates": NOTHING | rates}
-    return load._database(entry | {"turns": list(turns)}).advice
+    return load_figures._database(entry | {"turns": list(turns)}).advice
 
 
 def test_the_advice_names_the_database_the_figures_the_remedies_and_their_price():
