@@ -63,11 +63,11 @@ class DatabaseLoad(NamedTuple):
     advice: str = ""
 
     def describe_lock(self) -> str:
-        """Return for example `held 99 % of the time, idle 96 %; 7.0 writers wait`."""
+        """Say for how much of the time the write lock is held, why, and how many writers wait."""
         rates = self.rates
         return (
-            f"held {100 * rates.lock_held:.0f} % of the time, idle {100 * rates.lock_idle:.0f} %;"
-            f" {rates.lock_wait:,.1f} writers wait"
+            f"held {100 * rates.lock_held:.0f} % of the time, {100 * rates.lock_idle:.0f} %"
+            f" while its holder waits for its client; {rates.lock_wait:,.1f} writers wait"
         )
 
 

@@ -18,7 +18,8 @@ def advice(rates, turns=()):
 
 
 def test_the_advice_names_the_database_the_figures_the_remedies_and_their_price():
-    words = ("'shop'", "48 commits", "99 %", "96 %", "7.0 writers", "execute_batch", "RETURNING")
+    words = ("'shop'", "48 commits", "99 %", "7.0 writers", "execute_batch", "RETURNING")
+    assert "96 % while its holder waits for its client" in advice(FULL)
     assert all(each in advice(FULL) for each in (*words, "begin=concurrent", "retried"))
 
 
