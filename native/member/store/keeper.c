@@ -17,6 +17,8 @@ enum {
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_mutex_t turnstile = PTHREAD_MUTEX_INITIALIZER; /* held by the thread that gets the lock next */
 static pthread_cond_t has_work = PTHREAD_COND_INITIALIZER, has_room = PTHREAD_COND_INITIALIZER;
+static pthread_cond_t loop_has_lock = PTHREAD_COND_INITIALIZER;
+static atomic_bool is_loop_waiting; /* for the lock */
 static bool is_running;
 
 static struct page *garbage;
@@ -36,14 +38,26 @@ static void wait_for_lock(void)
 {
 	pthread_mutex_lock(&turnstile);
 	pthread_mutex_lock(&lock);
+	while (is_loop_waiting) {
+		pthread_cond_wait(&loop_has_lock, &lock);
+	}
 	pthread_mutex_unlock(&turnstile);
 }
 
+/* The event loop goes before all others. Each reader of a large value takes the lock for each page, and would be in its way. */
 void lock_store(void)
 {
-	if (pthread_mutex_trylock(&lock) != 0) {
-		wait_for_lock();
+	if (!is_loop_waiting && pthread_mutex_trylock(&lock) == 0) {
+		return;
 	}
+	if (!is_event_loop()) {
+		wait_for_lock();
+		return;
+	}
+	is_loop_waiting = true;
+	pthread_mutex_lock(&lock);
+	is_loop_waiting = false;
+	pthread_cond_signal(&loop_has_lock);
 }
 
 /* A mutex is not fair: a thread that unlocks it and locks it again has it back before a waiting one is awake. */
