@@ -79,7 +79,7 @@ def _needed_paths(
     if settings.functions:
         read += sys.path
 
-    written = [directory, archive if os.path.exists(archive) else os.path.dirname(archive)]
+    written = [str(directory), archive if os.path.exists(archive) else os.path.dirname(archive)]
     wanted = [*((each, os.R_OK) for each in read), *((each, os.W_OK) for each in written)]
     return [(os.fspath(path), mode) for path, mode in wanted if path and os.path.exists(path)]
 
