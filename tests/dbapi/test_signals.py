@@ -188,3 +188,19 @@ def test_signals_do_not_prolong_the_time_limit(member, database, sql):
             member.resume(0)
         assert time.monotonic() - begun < 15  # a limit that each signal renews would never end
         assert isinstance(caught.value, Timeout) or caught.value.is_ambiguous
+
+
+def test_ctrl_c_never_leaves_the_lock_of_a_connection_held(single, database):
+    connection = connect(single.addresses, database)
+    previous = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    try:
+        for _ in range(50):
+            with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0.0001)
+                while True:
+                    with connection._call_lock():
+                        pass
+            assert not connection._is_reentered
+    finally:
+        signal.signal(signal.SIGVTALRM, previous)
+        connection.close()

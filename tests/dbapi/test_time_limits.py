@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dqlite_dbapi import CommitUnknown, NoLeader, Timeout
+from dqlite_dbapi import CommitUnknown, NoLeader, OperationalError, Timeout
+from dqlite_dbapi.protocol.session import Session
 from tests.support.fakeserver import FakeServer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
@@ -52,3 +53,20 @@ def test_connect_timeout_error_does_not_name_the_statement_timeout(driver_connec
     with FakeServer(be_silent) as server, pytest.raises(NoLeader, match="no answer") as caught:
         driver_connect(server.address, connect_timeout=0.2)
     assert "`timeout`" not in str(caught.value)
+
+
+def test_a_session_that_could_not_be_replaced_is_not_used_again(connection, monkeypatch):
+    """A shorter `timeout` needs a new session, whose socket takes the place of the old one."""
+
+    def fail(*_):
+        raise Timeout("no answer")
+        yield
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "open", fail)
+        connection.timeout = 0.05
+        with pytest.raises(OperationalError):
+            connection.execute("SELECT 1")
+    assert not connection.is_usable
+    connection.timeout = 30
+    assert connection.execute("SELECT 2").fetchall() == [(2,)]

@@ -233,6 +233,19 @@ def test_the_lookup_leaves_a_new_transaction_without_a_snapshot(db, connect):
     assert stored(db) == {None}
 
 
+@pytest.mark.parametrize("begins", [True, False])
+def test_the_lookup_leaves_keys_deferred(db, connect, begins):
+    db.executescript(f"CREATE TABLE a (id UNIQUE); CREATE TABLE b (at {TIME}, a REFERENCES a (id))")
+    writer = connect(autocommit=begins)
+    writer.execute("PRAGMA defer_foreign_keys = ON")
+    if begins:
+        writer.execute("BEGIN")
+    writer.execute("INSERT INTO b VALUES (?, 1)", (NOON,))
+    writer.execute("INSERT INTO a VALUES (1)")
+    writer.execute("COMMIT")
+    assert stored(db, "b") == {UNIFORM}
+
+
 @pytest.mark.slow
 def test_the_lookup_goes_to_the_next_leader(driver_connect, victims, database):
     connection = driver_connect(victims.addresses, database, autocommit=True)
