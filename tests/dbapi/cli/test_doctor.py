@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 
 
 def advice(done):
-    return done.stdout.partition("## Advice")[2]
+    return done.stdout.partition("## Versions")[0]
 
 
 def test_doctor_reports_versions_and_the_leader(run, url, cluster):

@@ -47,7 +47,7 @@ def steps(run, url):
 
     def find(target=url):
         done = run("doctor", target, "--timeout", 10)
-        report, _, advice = done.stdout.replace("`", "").partition("## Advice")
+        advice, _, report = done.stdout.replace("`", "").partition("## Versions")
         assert "upgrade steps: unknown" not in report
         assert done.exit_code == ("- none" not in advice)
         lines, advised = (re.findall(r"^- upgrade, (.*?): (.*)", x, re.M) for x in (report, advice))

@@ -57,7 +57,7 @@ def test_a_full_write_lock_gets_advice_everywhere_and_the_cluster_stays_healthy(
             html, metrics = (ask(site, path)[2] for path in ("/", "/metrics"))
 
     assert (status.exit_code, state["state"]) == (0, "healthy")
-    for text in (status.stdout, state["advice"][0], doctor.partition("## Advice")[2]):
+    for text in (status.stdout, state["advice"][0], doctor.partition("## Versions")[0]):
         assert "the write lock limits" in text
         assert "begin=concurrent" in text
     assert f"lock of {name}: held " in status.stdout
