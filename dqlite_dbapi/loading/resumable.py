@@ -4,7 +4,7 @@ Each transaction also records the progress in a table of the target. If the resp
 lost, the next transaction reads there whether it was applied. The answer is final: the reader holds
 the write lock, and the Raft log is ordered, so that the older COMMIT cannot be applied later.
 
-`loading.restore` loads databases and scripts with this, and `cli.csv_load` CSV files.
+`loading.rows` loads databases and scripts with this, and `cli.csv_load` CSV files.
 """
 
 from __future__ import annotations

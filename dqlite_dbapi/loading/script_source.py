@@ -11,6 +11,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, TextIO
 
+from dqlite_dbapi.backup.snapshot import reading
 from dqlite_dbapi.errors import DataError, InterfaceError
 from dqlite_dbapi.sql import (
     Kind,
@@ -73,6 +74,11 @@ _IGNORED_PRAGMAS = frozenset(
         "temp_store_directory",
     }
 )
+_COMPUTED = """
+    WITH tables AS (SELECT name AS t FROM sqlite_master WHERE type = 'table' AND rootpage)
+    SELECT 1 FROM tables, pragma_table_xinfo(t) WHERE hidden
+    UNION SELECT 1 FROM tables, pragma_index_list(t) AS list, pragma_index_xinfo(list.name)
+    WHERE partial OR cid = -2 OR upper(coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')"""
 
 
 def read_script(
@@ -98,6 +104,14 @@ def read_script(
         _run_all(script.splitlines(True), path)
     else:
         _run_all(_with_ends(script), path)
+
+
+def has_computed_values(path: Path) -> bool:
+    """Whether a file has indexes or stored values that members may compute or sort differently."""
+    import sqlite3
+
+    with reading("script's result"), closing(sqlite3.connect(path)) as database:
+        return bool(database.execute(_COMPUTED).fetchall())
 
 
 def _checked_lines(file: TextIO, name: str) -> Iterator[str]:

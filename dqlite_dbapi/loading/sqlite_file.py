@@ -141,4 +141,4 @@ def open_source(
                 source = stack.enter_context(_read_only(path))
             readable = stack.enter_context(_readable(source, is_own=is_file))
             _load_extensions(readable, extensions)
-            yield stack.enter_context(closing(Source(readable)))
+            yield stack.enter_context(closing(Source(readable, is_own=is_file)))

@@ -5,7 +5,7 @@ Their names and columns are stored data: existing tables must stay usable as the
 
 #: The tokens of `run_transaction`, see `core.exactly_once`; and the records of `dqlite-py undo`.
 TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
-#: The progress of a restore or of a script's load; see `loading.restore`.
+#: The progress of a restore in several transactions; see `loading.rows`.
 LOAD_TABLE = "dqlite_load"
 #: The progress of CSV loads; see `cli.csv_load`.
 CSV_LOAD_TABLE = "dqlite_csv_load"

@@ -17,7 +17,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
-from tests.fuzz import large, store
+from tests.fuzz import large, stage, store
 from tests.fuzz.seeds import SEEDS
 from tests.support.compiler import CC
 
@@ -35,7 +35,7 @@ TARGETS = {
     "receipts": (60, False),
 }
 #: Targets that make their inputs themselves, instead of atheris.
-OWN = {"large": large.fuzz, "store": store.fuzz}
+OWN = {"large": large.fuzz, "stage": stage.fuzz, "store": store.fuzz}
 _SANITIZERS = ["-fsanitize=fuzzer-no-link,address,undefined", "-fno-sanitize-recover=all"]
 
 

@@ -165,8 +165,8 @@ def restore(
     """Restore a backup, or a database as it was earlier.
 
     Without --at, the command copies the SQLite file FILE into the database in URL, which must be
-    empty. If FILE.sha256 exists, the checksum is verified first. To resume after an interruption,
-    run the command again without --overwrite.
+    empty without --overwrite. If FILE.sha256 exists, the checksum is verified first. After an
+    interruption, run the same command again.
 
     With --at, the command writes the database as it was at TIME to a new FILE, and does not change
     the cluster. `dqlite-py history` shows which times you can restore.

@@ -50,6 +50,11 @@ struct connection *connection_of(sqlite3 *db)
 	return sqlite3_get_clientdata(db, KEY);
 }
 
+int work_for(sqlite3 *db, struct connection *c)
+{
+	return sqlite3_set_clientdata(db, KEY, c, NULL);
+}
+
 void each_connection(bool (*visit)(struct connection *c, void *arg), void *arg)
 {
 	pthread_mutex_lock(&lock);

@@ -447,31 +447,31 @@ bool is_added_function(const char *name)
 	return f != NULL;
 }
 
-static int add_collation(struct connection *c, struct function *f)
+static int add_collation(struct connection *c, sqlite3 *db, struct function *f)
 {
 	struct order *o = malloc(sizeof *o);
 	if (o == NULL) {
 		return SQLITE_NOMEM;
 	}
 	*o = (struct order){ c, f };
-	int rc = sqlite3_create_collation_v2(c->db, f->name, SQLITE_UTF8, o, compare, free);
+	int rc = sqlite3_create_collation_v2(db, f->name, SQLITE_UTF8, o, compare, free);
 	if (rc != SQLITE_OK) {
 		free(o);
 	}
 	return rc;
 }
 
-int add_calls(struct connection *c)
+int add_calls(struct connection *c, sqlite3 *db)
 {
 	int rc = SQLITE_OK;
 	for (struct function *f = functions; rc == SQLITE_OK && f != NULL; f = f->next) {
 		if (f->kind == COLLATION) {
-			rc = add_collation(c, f);
+			rc = add_collation(c, db, f);
 		} else if (f->kind == SCALAR) {
-			rc = sqlite3_create_function(c->db, f->name, f->parameters, f->flags, f, call, NULL, NULL);
+			rc = sqlite3_create_function(db, f->name, f->parameters, f->flags, f, call, NULL, NULL);
 		} else {
 			bool is_window = f->kind == WINDOW;
-			rc = sqlite3_create_window_function(c->db, f->name, f->parameters, f->flags, f, step, final,
+			rc = sqlite3_create_window_function(db, f->name, f->parameters, f->flags, f, step, final,
 							    is_window ? value : NULL, is_window ? inverse : NULL, NULL);
 		}
 	}

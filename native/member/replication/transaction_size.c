@@ -143,6 +143,12 @@ static bool fits_disks(struct connection *c, long long bytes)
 	       fits_disk(c, known.fullest, known.room, bytes, needed);
 }
 
+long long largest_transaction(void)
+{
+	long long most = atomic_load(&most_bytes), at_once = (long long)atomic_load(&most_at_once) * PAGE;
+	return at_once < most ? at_once : most;
+}
+
 bool allows_pages(struct connection *c, uint32_t count)
 {
 	long long bytes = (long long)count * PAGE, most = atomic_load(&most_bytes);

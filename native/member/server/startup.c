@@ -31,6 +31,7 @@ __attribute__((constructor)) static void set_callbacks(void)
 		.step = step_and_record,
 		.authorize_program = authorize_program,
 		.is_added_function = is_added_function,
+		.add_schema_functions = add_schema_functions,
 	};
 }
 

@@ -269,3 +269,45 @@ int open_temporary(sqlite3_file *file, int flags, int *given)
 	}
 	return SQLITE_OK;
 }
+
+/* --- a temporary file as a database --------------------------------------------------------------- */
+
+static sqlite3_vfs adopting;
+static __thread sqlite3_file *adopted;
+
+static int open_adopted(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags, int *given)
+{
+	(void)vfs;
+	if (name == NULL) {
+		return open_temporary(file, flags, given);
+	}
+	file->pMethods = NULL;
+	if (adopted == NULL) {
+		return SQLITE_CANTOPEN;
+	}
+	*(struct temporary *)file = *(struct temporary *)adopted;
+	adopted->pMethods = NULL;
+	adopted = NULL;
+	if (given != NULL) {
+		*given = flags;
+	}
+	return SQLITE_OK;
+}
+
+static void register_adopting(void)
+{
+	adopting = *sqlite3_vfs_find(member_vfs());
+	adopting.zName = "dqlite temporary";
+	adopting.xOpen = open_adopted;
+	sqlite3_vfs_register(&adopting, 0);
+}
+
+int open_as_database(sqlite3_file *file, sqlite3 **db)
+{
+	static pthread_once_t once = PTHREAD_ONCE_INIT;
+	pthread_once(&once, register_adopting);
+	adopted = file;
+	int rc = sqlite3_open_v2("temporary", db, SQLITE_OPEN_READWRITE, adopting.zName);
+	adopted = NULL;
+	return rc;
+}
