@@ -60,6 +60,14 @@ class RestoreOptions(NamedTuple):
     recompute: bool
 
 
+class _Limits(NamedTuple):
+    """What the leader allows."""
+
+    may_stage: bool = False  #: whether it takes pages from this user
+    size: int = 0  #: bytes of a transaction
+    timeout: int = 0  #: ms of a statement, such as CREATE INDEX; 0: no limit
+
+
 def loading_options(options: Options) -> Options:
     """Return the options for the connection that a load opens, from those of the program."""
     return parse(
@@ -128,21 +136,22 @@ class Importer:
         options, source, target = self._options, self._source, self._target
         self._was_interrupted |= yield from target.drop_interrupted()
         is_empty = yield from target.is_empty(is_required=not options.overwrite)
-        may_stage, limit = yield from self._limits()
+        may_stage, limit, timeout = yield from self._limits()
 
         if may_stage and not (options.batch or options.recompute) and pages.suits(source, limit):
-            yield from pages.send(
+            sending = pages.send(
                 self._executor,
                 source,
                 lambda sent, size: self._report(self._total * sent // size),
                 overwrite=options.overwrite,
                 is_thorough=options.check,
             )
-            return True
+            if (yield from sending):
+                return True
 
         yield from rows.expect(values=options.check, generated=not options.recompute)
         # Members build the tables anew, and may need more pages than the source has.
-        if is_empty and (options.batch or 2 * source.used_size > limit):
+        if is_empty and (options.batch or timeout or 2 * source.used_size > limit):
             return False
         # Our members refuse what is too large for them. Others would be harmed by it.
         if not self._executor.session.is_ours:
@@ -160,10 +169,8 @@ class Importer:
             raise
         return True
 
-    def _limits(self) -> Flow[tuple[bool, int]]:
-        """Return whether the leader takes pages from this user, and the bytes of a transaction."""
+    def _limits(self) -> Flow[_Limits]:
         if not json.loads(self._executor.session.description or "{}").get("stage"):
-            return False, _SAFE_SIZE
+            return _Limits(size=_SAFE_SIZE)
         [(limits,)] = yield from self._target.load.query("SELECT dqlite_stage_limits()")
-        may_stage, limit = json.loads(limits)
-        return may_stage, limit
+        return _Limits(*json.loads(limits)[: len(_Limits._fields)])

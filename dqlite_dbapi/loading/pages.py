@@ -17,6 +17,7 @@ from dqlite_dbapi.protocol.effects import Call, Flow
 from dqlite_dbapi.sql.statement import Statement, lookup
 
 _CHUNK = 1 << 20
+_RESERVED = 20  #: an offset in the header
 _SQLITE_CORRUPT = 11
 _SQLITE_NOTADB = 26
 _LACKING = ("no such collation", "no such function", "no such module", "no such tokenizer",
@@ -40,8 +41,11 @@ def send(
     *,
     overwrite: bool,
     is_thorough: bool,
-) -> Flow[None]:
-    """Send the pages, let the leader check them, and commit. `report` gets bytes: sent, and all."""
+) -> Flow[bool]:
+    """Send the pages, let the leader check them, and commit. `report` gets bytes: sent, and all.
+
+    Returns False, and sends nothing, if each page has reserved bytes. Only the copy shows that.
+    """
     session = executor.session
 
     def to_same_leader(statement: Statement, params: Sequence[object]) -> Flow[Reply]:
@@ -65,6 +69,8 @@ def send(
             source.copy_to(copy)
         size = copy.stat().st_size
         with copy.open("rb") as file:
+            if file.peek()[_RESERVED]:
+                return False
             for offset in range(0, size, _CHUNK):
                 yield from run("SELECT dqlite_stage(?, ?)", offset, file.read(_CHUNK))
                 report(file.tell(), size)
@@ -77,6 +83,7 @@ def send(
         yield from run(f"PRAGMA dqlite_replace = {overwrite:d}")
     except IntegrityError as error:  # another program has written to it meanwhile
         raise not_empty(error.message) from None
+    return True
 
 
 def _refusal(error: Error) -> Error:

@@ -134,7 +134,7 @@ def test_transaction_is_refused_if_one_members_disk_has_no_space_for_it(tmp_path
             if f"the disk of member {address}:" in text and free < 150:
                 break
         assert f"the disk of member {address}:" in text
-        assert "free up space" in text  # by which a restore knows a full disk
+        assert "free up space" in text
         assert 40 < free < 150  # the history counts as free
         assert needed >= free
         fill(connection, 10)

@@ -13,7 +13,7 @@
 static const char KEY[] = "dqlite stage";
 
 enum {
-	STEPS = 1000,       /* of SQLite's machine between two calls of has_to_stop() */
+	STEPS = 1000,       /* of SQLite's machine between two calls of check_progress() */
 	AT_ONCE = 256,      /* pages that are copied between two calls */
 	MAX_WRITE = 1 << 20 /* bytes between two looks at the free space */
 };
@@ -86,13 +86,16 @@ static void add_pages(sqlite3_context *context, int count, sqlite3_value **value
 	}
 }
 
-/* dqlite_stage_limits(): a JSON array: whether the caller may stage pages, and the bytes that a transaction may change. */
+/* dqlite_stage_limits(): a JSON array: whether the caller may stage pages, the bytes that a transaction may change, and the ms that
+ * a statement may take, or 0.
+ */
 static void tell_limits(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
 	struct connection *c = sqlite3_user_data(context);
 	bool may_stage = has_rights(c->identity, rights_for_function("dqlite_stage"));
-	sqlite3_result_text(context, sqlite3_mprintf("[%s,%lld]", may_stage ? "true" : "false", largest_transaction()), -1, sqlite3_free);
+	char *limits = sqlite3_mprintf("[%s,%lld,%u]", may_stage ? "true" : "false", largest_transaction(), statement_timeout());
+	sqlite3_result_text(context, limits, -1, sqlite3_free);
 }
 
 int add_stage_functions(struct connection *c)
@@ -130,14 +133,6 @@ int authorize_replace(struct connection *c, const char *value, const char *schem
 	return note_pragma(c, value, schema, ACTION_REPLACE, ACTION_DROP);
 }
 
-/* The work grows with the file, and cannot be split. So `statement_timeout` does not count it. */
-static int has_to_stop(void *connection)
-{
-	struct connection *c = connection;
-	c->run->worked = 0;
-	return check_progress(c);
-}
-
 /* The store has its own values for these fields, and a file must not choose the memory of each connection. */
 static int open_stage(struct connection *c, struct stage *s)
 {
@@ -154,7 +149,7 @@ static int open_stage(struct connection *c, struct stage *s)
 	rc = rc != SQLITE_OK ? rc : work_for(s->db, c);
 	rc = rc != SQLITE_OK ? rc : statement_callbacks.add_schema_functions(c, s->db);
 	if (rc == SQLITE_OK) {
-		sqlite3_progress_handler(s->db, STEPS, has_to_stop, c);
+		sqlite3_progress_handler(s->db, STEPS, check_progress, c);
 	}
 	return rc;
 }
@@ -208,7 +203,7 @@ static int replace(struct connection *c, sqlite3 *stage)
 	sqlite3_backup *copy = rc == SQLITE_OK ? sqlite3_backup_init(c->db, "main", stage, "main") : NULL;
 	rc = rc == SQLITE_OK && copy == NULL ? sqlite3_errcode(c->db) : rc;
 	while (rc == SQLITE_OK) { /* the last step raises the schema's version, cuts the file and commits */
-		rc = has_to_stop(c) ? SQLITE_INTERRUPT : sqlite3_backup_step(copy, AT_ONCE);
+		rc = check_progress(c) ? SQLITE_INTERRUPT : sqlite3_backup_step(copy, AT_ONCE);
 	}
 	if (rc == SQLITE_DONE) {
 		note_commit(c);

@@ -4,6 +4,9 @@
 
 #include "statements.h"
 
+/* limits.c */
+unsigned statement_timeout(void); /* ms; 0: none */
+
 /* stage.c */
 /* Give the connection dqlite_stage() and dqlite_stage_limits(). Return an error code of SQLite. */
 int add_stage_functions(struct connection *c);

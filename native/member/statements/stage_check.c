@@ -9,35 +9,40 @@ enum {
 };
 
 /* Rows of what is checked, and a statement that answers "ok" or nothing if that is sound. ?1: whether to be thorough.
+ * For an index, its root page follows, and the definition of a table that shows its entries: see add_imposter().
  *
  * quick_check does not compare an index with its table, and integrity_check takes longer than building it. Two scans will do, unless
  * SQLite has to compute or to collate the entries.
  */
 static const char list_of_checks[] =
-	"WITH tables AS (SELECT name AS t, type, wr FROM pragma_table_list WHERE schema = 'main' AND type != 'view'),"
-	" indexes AS (SELECT t, i.name AS i, i.\"unique\" AS is_unique,"
+	"WITH tables AS MATERIALIZED (SELECT name AS t, type, wr FROM pragma_table_list WHERE schema = 'main' AND type != 'view'),"
+	" indexes AS MATERIALIZED (SELECT t, i.name AS i, i.\"unique\" AS is_unique,"
 	"  wr OR i.partial OR count(*) > 100 OR max(x.cid = -2 OR upper(x.coll) != 'BINARY' OR x.cid IN"
 	"   (SELECT cid FROM pragma_table_xinfo(t) WHERE hidden = 2))"
 	"   OR '_rowid_' IN (SELECT lower(name) FROM pragma_table_xinfo(t)) AS is_computed,"
 	"  group_concat(iif(x.cid < 0, '_rowid_', format('\"%w\"', x.name)), ',' ORDER BY x.seqno) AS keys,"
+	"  group_concat('c' || x.seqno, ',' ORDER BY x.seqno) AS fields,"
 	"  group_concat(x.desc, '' ORDER BY x.seqno) AS directions"
 	"  FROM tables, pragma_index_list(t) AS i, pragma_index_xinfo(i.name) AS x WHERE type != 'virtual' GROUP BY t, i.name)"
 	/* The members may lack the module, a collation or a function of a table. Compiling shows that. */
-	" SELECT 'the table ' || t, format('SELECT * FROM \"%w\" UNION SELECT * FROM \"%w\" LIMIT 0', t, t) FROM tables"
+	" SELECT 'the table ' || t, format('SELECT * FROM \"%w\" UNION SELECT * FROM \"%w\" LIMIT 0', t, t), 0, NULL FROM tables"
 	" UNION ALL SELECT 'the table ' || t, format('UPDATE \"%w\" SET \"%w\" = NULL WHERE 0', t,"
-	"  (SELECT name FROM pragma_table_xinfo(t) WHERE NOT hidden)) FROM tables"
+	"  (SELECT name FROM pragma_table_xinfo(t) WHERE NOT hidden)), 0, NULL FROM tables"
 	"  WHERE type = 'table' AND 3 IN (SELECT hidden FROM pragma_table_xinfo(t))"
 	/* With any other key, or another constraint, keep_tokens() would lose some. */
-	" UNION ALL SELECT 'the table ' || name, 'SELECT ''it is not defined as run_transaction needs it'''"
+	" UNION ALL SELECT 'the table ' || name, 'SELECT ''it is not defined as run_transaction needs it''', 0, NULL"
 	"  FROM sqlite_schema WHERE lower(name) = 'dqlite_transactions' AND type != 'trigger' AND (type != 'table'"
 	"  OR (SELECT group_concat(name || upper(type) || pk || \"notnull\" || hidden) FROM pragma_table_xinfo('dqlite_transactions'))"
 	"   IS NOT 'tokenBLOB110,fenceBLOB000,expiresINTEGER010'"
 	"  OR (SELECT sum(\"unique\") FROM pragma_index_list('dqlite_transactions')) != 1)"
-	" UNION ALL SELECT 'the file', iif(?1, 'PRAGMA integrity_check(1)', 'PRAGMA quick_check(1)')"
-	" UNION ALL SELECT 'the table ' || t, format('PRAGMA integrity_check(%Q)', t) FROM indexes WHERE is_computed AND NOT ?1 GROUP BY t"
+	" UNION ALL SELECT 'the file', iif(?1, 'PRAGMA integrity_check(1)', 'PRAGMA quick_check(1)'), 0, NULL"
+	" UNION ALL SELECT 'the table ' || t, format('PRAGMA integrity_check(%Q)', t), 0, NULL"
+	"  FROM indexes WHERE is_computed AND NOT ?1 GROUP BY t"
 	" UNION ALL SELECT 'the index ' || i, format('SELECT ''its entries differ from the rows of its table'' WHERE"
-	"  (SELECT stage_digest(%Q, 0, %s) FROM \"%w\" NOT INDEXED) != (SELECT stage_digest(%Q, %d, %s) FROM \"%w\" INDEXED BY \"%w\")',"
-	"  directions, keys, t, directions, 1 + is_unique, keys, t, i) FROM indexes WHERE NOT is_computed AND NOT ?1";
+	"  (SELECT stage_digest(%Q, 0, %s) FROM \"%w\" NOT INDEXED) != (SELECT stage_digest(%Q, %d, %s) FROM \"dqlite imposter %d\")',"
+	"  directions, keys, t, directions, 1 + is_unique, fields, rootpage), rootpage,"
+	"  format('CREATE TABLE \"dqlite imposter %d\" (%s, PRIMARY KEY (%s)) WITHOUT ROWID', rootpage, fields, fields)"
+	"  FROM indexes LEFT JOIN sqlite_schema ON name = i COLLATE NOCASE AND type = 'index' WHERE NOT is_computed AND NOT ?1";
 
 bool is_usual_file(struct connection *c, const uint8_t *header, sqlite3_int64 size)
 {
@@ -107,6 +112,17 @@ static int run_check(struct connection *c, sqlite3 *db, const char *place, const
 	return rc;
 }
 
+/* Let the connection, and not the file, have a table with the pages of an index (sqlite.org/imposter.html). A scan of the index itself
+ * takes the rowid from the end of each entry, and so misses a damaged header of that entry.
+ */
+static int add_imposter(sqlite3 *db, int root, const char *definition)
+{
+	sqlite3_test_control(SQLITE_TESTCTRL_IMPOSTER, db, "main", 1, root);
+	int rc = sqlite3_exec(db, definition, NULL, NULL, NULL);
+	sqlite3_test_control(SQLITE_TESTCTRL_IMPOSTER, db, "main", 0, 0);
+	return rc;
+}
+
 int check_file(struct connection *c, sqlite3 *db, bool is_thorough)
 {
 	sqlite3_stmt *list = NULL;
@@ -114,7 +130,9 @@ int check_file(struct connection *c, sqlite3 *db, bool is_thorough)
 	rc = rc != SQLITE_OK ? rc : sqlite3_prepare_v2(db, list_of_checks, -1, &list, NULL);
 	rc = rc != SQLITE_OK ? rc : sqlite3_bind_int(list, 1, is_thorough);
 	while (rc == SQLITE_OK && (rc = sqlite3_step(list)) == SQLITE_ROW) {
-		rc = run_check(c, db, (const char *)sqlite3_column_text(list, 0), (const char *)sqlite3_column_text(list, 1));
+		int root = sqlite3_column_int(list, 2);
+		rc = root == 0 ? SQLITE_OK : add_imposter(db, root, (const char *)sqlite3_column_text(list, 3));
+		rc = rc != SQLITE_OK ? rc : run_check(c, db, (const char *)sqlite3_column_text(list, 0), (const char *)sqlite3_column_text(list, 1));
 	}
 	rc = rc == SQLITE_DONE ? SQLITE_OK : refuse_file(c, rc, "the file", sqlite3_errmsg(db));
 	sqlite3_finalize(list);

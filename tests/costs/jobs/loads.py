@@ -18,25 +18,30 @@ def _rows(count):
     return [(draw.randbytes(50).hex(), draw.randbytes(50).hex()) for _ in range(count)]
 
 
-def _restore(site, rows, schema):
+def _restore(site, rows, schema, **options):
     with closing(sqlite3.connect(":memory:")) as source:
         source.executescript(schema)
         source.executemany("INSERT INTO item VALUES (?, ?)", _rows(rows))
+        source.commit()
         with site.measured():
-            assert restore(site.engine_url, source).rows == rows
+            assert restore(site.engine_url, source, **options).rows == rows
+
+
+def restore_by_pages(site, rows):
+    _restore(site, rows, UNIQUE)
 
 
 def restore_with_indexes(site, rows):
     indexes = "CREATE INDEX by_id ON item (id); CREATE INDEX by_token ON item (token)"
-    _restore(site, rows, f"CREATE TABLE item (id TEXT, token TEXT); {indexes}")
+    _restore(site, rows, f"CREATE TABLE item (id TEXT, token TEXT); {indexes}", recompute=True)
 
 
 def restore_with_unique_columns(site, rows):
-    _restore(site, rows, UNIQUE)
+    _restore(site, rows, UNIQUE, batch=rows)
 
 
 def restore_without_rowid(site, rows):
-    _restore(site, rows, f"{UNIQUE} WITHOUT ROWID")
+    _restore(site, rows, f"{UNIQUE} WITHOUT ROWID", batch=rows)
 
 
 def csv_into_unique_columns(site, rows):

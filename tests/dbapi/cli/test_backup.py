@@ -156,7 +156,7 @@ def test_an_unknown_database_is_an_error(run, url, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.linux
-def test_restore_resumes_after_ctrl_c(run, other, tmp_path):
+def test_restore_begins_again_after_ctrl_c(run, other, tmp_path):
     path = tmp_path / "many.db"
     with closing(sqlite3.connect(path)) as database:
         database.execute("CREATE TABLE book (id INTEGER PRIMARY KEY, title)")

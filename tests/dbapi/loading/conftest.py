@@ -19,6 +19,14 @@ def copies(request):
     return asyncio_functions(request.getfixturevalue("loop_thread"))
 
 
+@pytest.fixture(params=["pages", "rows"])
+def way(request, monkeypatch):
+    """Restores in one commit, as an operator does, or as anybody else."""
+    if request.param == "rows":
+        monkeypatch.setattr("dqlite_dbapi.loading.pages.suits", lambda *_: False)
+    return request.param
+
+
 @pytest.fixture
 def target(single, database):
     return parse(single.addresses, database)

@@ -13,8 +13,6 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import OperationalError
 from dqlite_dbapi.cli.csv_load.loader import import_csv
-from dqlite_dbapi.errors import SQLITE_FULL
-from dqlite_dbapi.loading.restore import Loader
 from dqlite_dbapi.loading.resumable import ResumableLoad
 from dqlite_dbapi.loading.sqlite_source import Table
 from dqlite_dbapi.options import parse
@@ -26,6 +24,7 @@ pytestmark = pytest.mark.slow
 
 KEYED = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
 INDEXED = "CREATE TABLE t (id TEXT, v); CREATE INDEX by_id ON t (id)"
+ANY_SIZE = 10**9  #: as `batch`, it asks for several transactions without limiting them
 BATCH = 1100  #: more rows of `fill` than fit into 1 MiB
 
 
@@ -53,7 +52,7 @@ def waiting_writers(client, target):
     return sum(lock.waiting for lock in client.write_locks() if lock.database == target.database)
 
 
-def transactions(function, target, source, **options):
+def transactions(function, target, source, batch=ANY_SIZE):
     """Restore, and return the rows of each transaction. None is open during `progress`."""
     seen = [0]
 
@@ -61,7 +60,7 @@ def transactions(function, target, source, **options):
         assert run(target, "SELECT count(*) FROM t") == [(done,)]
         seen.append(done)
 
-    function(target, source, progress=progress, check=True, **options)
+    function(target, source, progress=progress, check=True, batch=batch)
     return [after - before for before, after in pairwise(seen)]
 
 
@@ -70,14 +69,8 @@ def transactions(function, target, source, **options):
 
 def test_transactions_grow_for_a_table_with_keys(copies, target, source):
     sizes = transactions(copies.restore, target, fill(source, KEYED, 14_000))
-    assert len(sizes) == 4
+    assert len(sizes) == 3
     assert max(sizes) > 5 * BATCH
-
-
-def test_transactions_stay_small_if_indexes_can_be_built_last(target, source):
-    *rows, index = transactions(restore, target, fill(source, INDEXED, 6000))
-    assert max(rows) < BATCH
-    assert index == 0
 
 
 def test_batch_limits_the_rows_of_a_transaction(target, source):
@@ -109,7 +102,7 @@ def test_a_transaction_ends_early_for_a_writer_that_waits(single, target, source
 
     with dqlite_dbapi.Client(single.addresses) as client, ThreadPoolExecutor(1) as pool:
         source.set_progress_handler(queue_writer, 500)
-        restore(target, source)
+        restore(target, source, batch=ANY_SIZE)
         writes[0].result()
     [(count,)] = run(target, "SELECT * FROM n")
     assert count < 5 * BATCH  # else the third transaction would end at about 8,000
@@ -189,7 +182,8 @@ def test_a_large_transaction_whose_commit_is_lost_is_applied_once(
             proxy.mishaps.append(pending.pop(0))
 
     target = parse([proxy.address], database)
-    assert copies.restore(target, source, progress=progress, check=True).rows == 7000
+    loaded = copies.restore(target, source, progress=progress, check=True, batch=ANY_SIZE)
+    assert loaded.rows == 7000
     assert pending == proxy.mishaps == []
     assert seen == sorted(set(seen))
 
@@ -202,7 +196,7 @@ def test_a_large_transaction_whose_commit_is_lost_is_applied_once(
     ],
     ids=["small", "large, with the indexes first"],
 )
-def test_a_restore_that_an_earlier_release_began_resumes(target, source, made, record):
+def test_a_restore_that_an_earlier_release_began_is_completed(target, source, made, record):
     """The records are those that 0.6.0 and 0.7.0 leave after five rows."""
     begun = """
         CREATE TABLE t (id TEXT PRIMARY KEY, v); CREATE TABLE empty (a);
@@ -254,58 +248,17 @@ def test_a_row_above_the_limit_is_refused_after_the_rows_before_it(limited, sour
     assert run(limited, "SELECT count(*) FROM t") == [(50,)]
 
 
-def test_a_refused_index_is_created_before_the_rows_and_that_resumes(copies, limited, source):
-    small = "CREATE TABLE s (a); CREATE INDEX by_a ON s (a) /* SQLite stores this too */ \n;"
-    fill(source, small + INDEXED, 3000)
-    seen = [0]
-
-    def stop_in_second_pass(done, _total):
-        run(limited, "CREATE TABLE IF NOT EXISTS other AS SELECT 'kept'")
-        if done < seen[-1]:
-            raise Stop
-        seen.append(done)
-
-    with pytest.raises(Stop):
-        copies.restore(limited, source, progress=stop_in_second_pass)
-    assert copies.restore(limited, source, check=True).resumed
+def test_an_index_above_the_limit_is_restored(copies, limited, source):
+    copies.restore(limited, fill(source, INDEXED, 3000), check=True)
     assert run(limited, "SELECT count(id) FROM t INDEXED BY by_id") == [(3000,)]
-    assert run(limited, "SELECT * FROM other") == [("kept",)]
 
 
-def test_a_full_disk_at_an_index_keeps_the_rows_for_a_resume(target, source, monkeypatch):
-    def refuse(_loader, _batch):
-        raise OperationalError("the index is too large; free up space there", code=SQLITE_FULL)
-
-    def fill_disk(done, total):
-        if done == total:
-            monkeypatch.setattr(Loader, "_run", refuse)
-
-    with pytest.raises(OperationalError, match="free up space"):
-        restore(target, fill(source, INDEXED, 3000), progress=fill_disk)
-    assert run(target, "SELECT count(*) FROM t") == [(3000,)]
-    monkeypatch.undo()
-    assert restore(target, source, check=True).resumed
-
-
-@pytest.mark.parametrize(
-    "change",
-    [
-        "INSERT INTO t VALUES ('mine', 1)",
-        "UPDATE t SET v = 'mine' WHERE rowid = 1",
-        "ALTER TABLE t ADD COLUMN mine",
-        "CREATE TRIGGER mine AFTER DELETE ON T BEGIN SELECT 1; END",
-    ],
-)
-def test_a_refused_index_drops_no_change_of_another_program(limited, source, change):
-    def meddle(done, total):
-        if done == total:
-            run(limited, change)
-
+def test_data_is_not_replaced_by_more_than_one_transaction_takes(copies, limited, source):
+    run(limited, "CREATE TABLE t AS SELECT 'old'")
     with pytest.raises(OperationalError, match="max_transaction_size") as caught:
-        restore(limited, fill(source, INDEXED, 3000), progress=meddle)
-    assert "another program has changed" in caught.value.hint
-    found = "SELECT 1 FROM t WHERE 'mine' IN (id, v) UNION SELECT 1 FROM sqlite_master"
-    assert run(limited, f"{found} WHERE sql LIKE '%mine%'") == [(1,)]
+        copies.restore(limited, fill(source, INDEXED, 3000), overwrite=True)
+    assert "drop-database" in caught.value.hint
+    assert run(limited, "SELECT * FROM t") == [("old",)]
 
 
 @pytest.mark.parametrize(
@@ -313,21 +266,25 @@ def test_a_refused_index_drops_no_change_of_another_program(limited, source, cha
     [({}, {"timeout": 2}), ({"statement_timeout": 1}, {})],
     ids=["timeout", "statement_timeout"],
 )
+@pytest.mark.usefixtures("way")
 def test_an_index_that_takes_longer_than_a_time_limit_is_restored(source, of_members, of_client):
     source.create_function("slow", 1, lambda _seconds: None, deterministic=True)
     source.executescript("CREATE TABLE t (a); CREATE INDEX i ON t (slow(a))")
     source.executemany("INSERT INTO t VALUES (?)", [(0.01,)] * 220)
+    source.commit()
     with LocalCluster(1, functions=["slow/1/deterministic=time:sleep"], **of_members) as cluster:
         assert restore(parse(cluster.addresses, "app", **of_client), source).rows == 220
         found = run(parse(cluster.addresses, "app"), "SELECT name FROM pragma_index_list('t')")
     assert found == [("i",)]
 
 
-def test_a_refused_index_is_restored_if_reading_its_table_takes_too_long_too(source, monkeypatch):
+def test_rows_are_restored_if_their_index_and_their_comparison_take_too_long(source, monkeypatch):
     monkeypatch.setattr(Table, "compare", "SELECT slow(a), v FROM t NOT INDEXED")
     source.create_function("slow", 1, lambda _seconds: None, deterministic=True)
     source.executescript("CREATE TABLE t (a, v); CREATE INDEX i ON t (slow(a))")
     source.executemany("INSERT INTO t VALUES (0.01, randomblob(30000))", [()] * 150)
     functions = ["slow/1/deterministic=time:sleep"]
     with LocalCluster(1, functions=functions, statement_timeout=1) as cluster:
-        assert restore(parse(cluster.addresses, "app"), source).rows == 150
+        assert (
+            restore(parse(cluster.addresses, "app"), source, recompute=True, check=True).rows == 150
+        )

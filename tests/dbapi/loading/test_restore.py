@@ -42,6 +42,7 @@ def _content_of(target):
 # -- what is kept
 
 
+@pytest.mark.usefixtures("way")
 def test_restore_preserves_schema_and_rows(copies, target, full, full_path):
     loaded = copies.restore(target, full_path, check=True)
     assert _content_of(target) == content(full.execute)
@@ -51,15 +52,22 @@ def test_restore_preserves_schema_and_rows(copies, target, full, full_path):
     assert (loaded.resumed, loaded.violations) == (False, 0)
 
 
-def test_restore_changes_a_stored_generated_value_only_on_request(copies, target, tmp_path):
+def test_pages_keep_a_stored_generated_value(copies, target, tmp_path):
+    copies.restore(target, file_with_vat(tmp_path / "old.db", 0.48), check=True)
+    with closing(dqlite_dbapi.connect(target)) as connection:
+        assert connection.execute("SELECT * FROM sale").fetchall() == [(2.5, 0.48)]
+
+
+def test_rows_change_a_stored_generated_value_only_on_request(copies, target, tmp_path):
     old = file_with_vat(tmp_path / "old.db", 0.48)
     with pytest.raises(DataError, match=r'column "vat" of table sale.*recompute=True'):
-        copies.restore(target, old)
+        copies.restore(target, old, batch=10)
     assert copies.restore(target, old, check=True, recompute=True).resumed
     with closing(dqlite_dbapi.connect(target)) as connection:
         assert connection.execute("SELECT * FROM sale").fetchall() == [(2.5, 0.47)]
 
-    assert copies.restore(target, file_with_vat(tmp_path / "new.db", 0.47), overwrite=True).rows
+    new = file_with_vat(tmp_path / "new.db", 0.47)
+    assert copies.restore(target, new, overwrite=True, batch=10).rows
 
 
 def test_load_leaves_generated_values_to_the_members(copies, target):
@@ -67,6 +75,7 @@ def test_load_leaves_generated_values_to_the_members(copies, target):
     assert copies.load(target, f"{table} INSERT INTO sale VALUES (2.5);", check=True).rows == 1
 
 
+@pytest.mark.usefixtures("way")
 def test_restore_leaves_the_source_connection_unchanged(copies, target, full):
     full.row_factory = sqlite3.Row
     full.text_factory = bytes
@@ -92,6 +101,7 @@ def test_dump_and_restore_round_trip(copies, target, full, single, database, tmp
 
 
 @pytest.mark.parametrize("columns", [1, 40, 300, 2000])
+@pytest.mark.usefixtures("way")
 def test_wide_and_narrow_tables_are_restored(copies, target, source, columns):
     names = ", ".join(f"c{number}" for number in range(columns))
     source.execute(f"CREATE TABLE t ({names})")
@@ -102,6 +112,7 @@ def test_wide_and_narrow_tables_are_restored(copies, target, source, columns):
     assert copies.restore(target, source, check=True).rows == 30
 
 
+@pytest.mark.usefixtures("way")
 def test_restore_merges_transaction_tokens_of_source_and_target(copies, target, source):
     with closing(dqlite_dbapi.connect(target)) as connection:
         dqlite_dbapi.run_transaction(connection, lambda db: db.execute("SELECT 1"))
@@ -117,6 +128,7 @@ def test_restore_merges_transaction_tokens_of_source_and_target(copies, target, 
     assert tokens == (2,)
 
 
+@pytest.mark.usefixtures("way")
 def test_missing_collation_fails_before_the_target_is_overwritten(copies, target, source):
     source.create_collation("unicase", lambda a, b: (a > b) - (a < b))
     source.executescript("CREATE TABLE t (a); CREATE INDEX i ON t (a COLLATE unicase)")
@@ -149,6 +161,7 @@ def test_empty_source_restores_no_tables(copies, target, source):
     ],
     ids=["a dropped table with AUTOINCREMENT", "a vocabulary", "a trigger on a broken view"],
 )
+@pytest.mark.usefixtures("way")
 def test_unusual_schemas_are_restored(target, source, script):
     source.executescript(script)
     query = "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%' ORDER BY name"
@@ -158,6 +171,7 @@ def test_unusual_schemas_are_restored(target, source, script):
             assert connection.execute(query).fetchall() == source.execute(query).fetchall()
 
 
+@pytest.mark.usefixtures("way")
 def test_converters_of_the_source_change_nothing(target):
     detects = sqlite3.PARSE_DECLTYPES | sqlite3.PARSE_COLNAMES
     with closing(sqlite3.connect(":memory:", detect_types=detects)) as source:
@@ -178,6 +192,7 @@ def test_batch_size_zero_is_refused(target, source):
         dqlite_dbapi.snapshot.restore(target, source, batch=0)
 
 
+@pytest.mark.usefixtures("way")
 def test_non_empty_target_needs_overwrite(copies, target, source, full, full_path):
     source.execute("CREATE TABLE other AS SELECT 1 AS a")
     source.commit()
@@ -194,6 +209,7 @@ def test_non_empty_target_needs_overwrite(copies, target, source, full, full_pat
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("way")
 def test_very_large_index_is_restored(target, source):
     """Members do not take an index of 70 MB in one transaction."""
     source.execute("CREATE TABLE t (a)")
@@ -214,6 +230,7 @@ def test_utf16_source_is_restored_and_passes_the_check(copies, target, source):
     assert copies.restore(target, source, check=True).rows == len(values)
 
 
+@pytest.mark.usefixtures("way")
 def test_missing_function_warns_and_missing_collation_fails(target, source, caplog):
     source.create_function("title_key", 1, str.lower)
     source.create_collation("unicase", lambda a, b: (a > b) - (a < b))
@@ -307,7 +324,7 @@ def _stop_at(limit):
     return progress
 
 
-def test_interrupted_restore_resumes(copies, target, big):
+def test_interrupted_restore_begins_again(copies, target, big):
     for limit in (300, 2500):
         with pytest.raises(_Stop):
             copies.restore(target, big, batch=200, progress=_stop_at(limit))
@@ -317,7 +334,7 @@ def test_interrupted_restore_resumes(copies, target, big):
     )
     assert loaded.resumed
     assert loaded.tables == {"t": 2000, "u": 2000}
-    assert seen[0] > 2500
+    assert seen[0] < 300
     with closing(dqlite_dbapi.connect(target)) as connection:
         found = connection.execute("SELECT count(*), count(DISTINCT a) FROM u").fetchone()
         names = connection.execute("SELECT name FROM sqlite_master ORDER BY 1").fetchall()
@@ -325,7 +342,7 @@ def test_interrupted_restore_resumes(copies, target, big):
     assert names == [("t",), ("u",)]
 
 
-def test_interrupted_restore_does_not_resume_from_a_changed_source(copies, target, big):
+def test_interrupted_restore_of_another_source_needs_overwrite(copies, target, big):
     with pytest.raises(_Stop):
         copies.restore(target, big, batch=200, progress=_stop_at(300))
     big.execute("UPDATE t SET v = 'changed' WHERE id = 7")
@@ -334,6 +351,26 @@ def test_interrupted_restore_does_not_resume_from_a_changed_source(copies, targe
         copies.restore(target, big)
     loaded = copies.restore(target, big, overwrite=True, check=True)
     assert (loaded.rows, loaded.resumed) == (4000, False)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "INSERT INTO t VALUES (5000, 'mine')",
+        "UPDATE t SET v = 'mine' WHERE id = 1",
+        "ALTER TABLE t ADD COLUMN mine",
+        "CREATE TABLE mine (a)",
+    ],
+)
+def test_beginning_again_drops_no_change_of_another_program(target, big, change):
+    with pytest.raises(_Stop):
+        dqlite_dbapi.snapshot.restore(target, big, batch=200, progress=_stop_at(300))
+    with closing(dqlite_dbapi.connect(target, autocommit=True)) as connection:
+        connection.execute(change)
+        with pytest.raises(ProgrammingError, match="not empty"):
+            dqlite_dbapi.snapshot.restore(target, big)
+        found = "SELECT 1 FROM t WHERE v = 'mine' UNION SELECT 1 FROM sqlite_master"
+        assert connection.execute(f"{found} WHERE sql LIKE '%mine%'").fetchall() == [(1,)]
 
 
 def test_overwrite_restarts_an_interrupted_restore(copies, target, big):
@@ -346,22 +383,15 @@ def test_overwrite_restarts_an_interrupted_restore(copies, target, big):
         assert found.fetchone() == (0,)
 
 
-def test_restore_fails_when_a_restore_of_another_source_overtakes_it(copies, target, big):
-    """The other load begins after this one, and writes its first rows before it."""
-
-    def load_other(sql):
-        if 'FROM "t"' in sql:
-            big.set_trace_callback(None)
-            with suppress(_Stop):
-                dqlite_dbapi.snapshot.restore(target, other, progress=_stop_at(1))
+def test_restore_fails_when_another_one_has_begun_again(copies, target, big):
+    def overtake(_done, _total):
+        with suppress(_Stop):
+            dqlite_dbapi.snapshot.restore(target, other, batch=200, progress=_stop_at(1))
 
     with closing(sqlite3.connect(":memory:", check_same_thread=False)) as other:
         big.backup(other)
-        other.execute("UPDATE t SET v = 'other'")
-        other.commit()
-        big.set_trace_callback(load_other)
-        with pytest.raises(OperationalError):
-            copies.restore(target, big)
+        with pytest.raises(OperationalError, match="another load"):
+            copies.restore(target, big, batch=200, progress=overtake)
         assert dqlite_dbapi.snapshot.restore(target, other, check=True).resumed
 
 
@@ -372,7 +402,7 @@ def test_restore_fails_if_rows_are_deleted_meanwhile(copies, target, big):
                 connection.execute("DELETE FROM t WHERE id < 10")
 
     with pytest.raises(DataError):
-        copies.restore(target, big, progress=meddle)
+        copies.restore(target, big, batch=5000, progress=meddle)
     assert copies.restore(target, big, overwrite=True).rows == 4000
 
 
@@ -383,7 +413,7 @@ def test_check_detects_values_changed_during_the_restore(copies, target, big):
                 connection.execute("UPDATE t SET v = 'x' WHERE id = 9")
 
     with pytest.raises(DataError):
-        copies.restore(target, big, progress=meddle, check=True)
+        copies.restore(target, big, batch=5000, progress=meddle, check=True)
 
 
 def test_restore_fails_if_another_load_moves_its_progress_record(copies, target, big):
@@ -423,7 +453,7 @@ def test_restore_survives_handovers_and_a_failover(copies, victims, database, bi
         assert found == (2000, 2000)
 
 
-def test_cancelled_restore_resumes(target, big):
+def test_cancelled_restore_begins_again(target, big):
     async def main():
         task = asyncio.ensure_future(
             dqlite_dbapi.aio.snapshot.restore(
@@ -457,14 +487,14 @@ def test_the_event_loop_runs_on_while_values_are_compared(target, source, reques
 
     async def main():
         counting = asyncio.ensure_future(count_rounds())
-        await dqlite_dbapi.aio.snapshot.restore(target, source, check=True)
+        await dqlite_dbapi.aio.snapshot.restore(target, source, check=True, recompute=True)
         counting.cancel()
 
     asyncio.run(main())
     assert max(rounds) < sum(rounds) / 10
 
 
-def test_interrupted_script_load_resumes(copies, target, big):
+def test_interrupted_script_load_begins_again(copies, target, big):
     lines = list(big.iterdump())
     with pytest.raises(_Stop):
         copies.load(target, lines, batch=100, progress=_stop_at(500))

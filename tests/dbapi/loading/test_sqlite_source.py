@@ -36,7 +36,7 @@ def test_check_accepts_an_r_tree_whose_rows_come_in_another_order(copies, target
         database.executemany("INSERT INTO boxes VALUES (?, ?, ?)", boxes)
         database.commit()
         expected = database.execute("SELECT * FROM boxes").fetchall()
-        copies.restore(target, database, check=True)
+        copies.restore(target, database, check=True, recompute=True)
     with closing(dqlite_dbapi.connect(target)) as connection:
         copied = connection.execute("SELECT * FROM boxes").fetchall()
     assert copied != expected
@@ -139,6 +139,7 @@ def test_incomplete_script_does_not_overwrite_the_target(copies, target, script)
 
 
 @pytest.mark.parametrize("damage", ["empty", "cut", "zeros inside"])
+@pytest.mark.usefixtures("way")
 def test_damaged_file_does_not_overwrite_the_target(copies, target, tmp_path, damage):
     copies.load(target, "CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     path = tmp_path / "source.db"

@@ -210,7 +210,7 @@ def test_bulk_deletes_bulk_updates_and_dropped_tables_become_landmarks(make_node
         connection.execute("DROP TABLE t")
         connection.commit()
         with closing(sqlite3.connect(":memory:")) as source:
-            restore(parse([member.address], "app"), source)  # drops a table of its own
+            restore(parse([member.address], "app"), source, batch=9)  # drops a table of its own
         found = [(each.rows, each.kind.name) for each in survey(str(member.data_dir)).landmarks]
     assert found == [(60, "DELETED"), (40, "UPDATED"), (0, "DROPPED")]
 
