@@ -44,6 +44,7 @@ def test_a_kill_leaves_the_old_rows_or_the_new_ones(tmp_path):
         make_file(path, shape, 100 * shape.rows_per_megabyte)
     states = [*map(state_of, files)]
     secret, archive = secrets.token_hex(32), tmp_path / "archive"
+    archive.mkdir()
     draw, outcomes = random.Random(1), Counter()
 
     with LocalCluster(3, directory=tmp_path, secret=secret, archive=str(archive)) as cluster:
