@@ -143,8 +143,9 @@ def measure_members(file: Path) -> str:
         size = written(pids) - before
         peaks = sorted(figure(pid, "status", "VmHWM") // 1000 for pid in pids)
     return (
-        f"{ended - began:.1f} s (count and copy {sent[0] - began:.1f}, send {sent[-1] - sent[0]:.1f},"
-        f" check {ended - sent[-1] - max(waits):.1f}, commit {max(waits):.1f}), {size:.0f} MB written,"
+        f"{ended - began:.1f} s (count and copy {sent[0] - began:.1f},"
+        f" send {sent[-1] - sent[0]:.1f}, check {ended - sent[-1] - max(waits):.1f},"
+        f" commit {max(waits):.1f}), {size:.0f} MB written,"
         f" members' peaks {peaks} MB, client's {resource.getrusage(0).ru_maxrss // 1000} MB"
     )
 

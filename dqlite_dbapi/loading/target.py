@@ -103,7 +103,7 @@ class Target:
     def _is_in_source(self) -> Flow[bool]:
         """Whether it has only definitions of the source, and the first rows of its tables."""
         found = {name: sql for name, _, sql in (yield from self.load.query(_OBJECTS))}
-        del found[LOAD_TABLE]
+        found.pop(LOAD_TABLE, None)
         known = {lookup(sql).text for sql in self._source.definitions()}
         if any(lookup(sql).text not in known for sql in found.values()):
             return False

@@ -40,7 +40,7 @@ def defined_as(sql, name="t", script=INDEXED):
 SOUND = file_of(INDEXED)
 CELLS = SOUND[INDEX + 8 : INDEX + 12]
 TWICE = f"{INDEXED} INSERT INTO t VALUES ('pear');"
-#: The header of an entry gives its rowid two bytes. The last two of the entry still have that value.
+#: The header of an entry gives its rowid two bytes. Its last two still have that value.
 LONGER_ROWID = file_of(
     "CREATE TABLE t (a); CREATE INDEX i ON t (a); INSERT INTO t (rowid, a) VALUES (5, x'7700')"
 ).replace(b"\3\x10\1\x77\0\5", b"\3\x10\2\x77\0\5")
