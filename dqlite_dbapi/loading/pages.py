@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+from dqlite_dbapi.core.definitions import forget_definitions
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import Reply
 from dqlite_dbapi.errors import SQLITE_ERROR, DataError, Error, IntegrityError, OperationalError
@@ -83,6 +84,7 @@ def send(
         yield from run(f"PRAGMA dqlite_replace = {overwrite:d}")
     except IntegrityError as error:  # another program has written to it meanwhile
         raise not_empty(error.message) from None
+    forget_definitions()
     return True
 
 
