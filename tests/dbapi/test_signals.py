@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import signal
-import sys
 import time
 from contextlib import closing, contextmanager, suppress
 
@@ -15,11 +14,7 @@ from dqlite_node import LocalCluster
 from tests.support.programs import run_program
 
 pytestmark = pytest.mark.slow
-may_leak_lock = pytest.mark.xfail(
-    sys.version_info[:2] == (3, 14),
-    reason="this Python skips __exit__ if a signal handler raises right after __enter__",
-    strict=False,
-)
+
 
 COUNT = (
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)"
@@ -134,7 +129,6 @@ with (
 """
 
 
-@may_leak_lock
 def test_exception_from_a_handler_leaves_no_lock_or_partial_transaction(single, database):
     """As Celery's: an exception at any moment leaves no lock behind, and no half transaction."""
     run_program(LIMITED, single, database, may_print_errors=True)
@@ -163,7 +157,6 @@ with closing(connect(sys.argv[1], sys.argv[2])) as connection:
 """
 
 
-@may_leak_lock
 def test_signal_just_before_a_wait_is_not_missed(single, database):
     """It interrupts no system call, so the driver has to look for it."""
     run_program(JUST_BEFORE, single, database, may_print_errors=True)

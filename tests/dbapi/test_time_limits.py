@@ -58,7 +58,7 @@ def test_connect_timeout_error_does_not_name_the_statement_timeout(driver_connec
 def test_a_session_that_could_not_be_replaced_is_not_used_again(connection, monkeypatch):
     """A shorter `timeout` needs a new session, whose socket takes the place of the old one."""
 
-    def fail(*_):
+    def fail(*_, **__):
         raise Timeout("no answer")
         yield
 
