@@ -17,10 +17,12 @@ def send_aside(executor: LeaderSession, query: Statement, _values: object) -> Fl
     while chunk.more:
         chunk = yield from executor.session.next_chunk()
         rows += chunk.rows
-    if executor.transaction.is_open and executor.transaction.repeatable:
-        yield from _begin_again(executor)
-    if executor.defers_keys:  # SQLite forgets that at the end of any transaction, even a read's
-        yield from executor.session.call(executor.defer_request)
+    transaction = executor.transaction
+    if transaction.repeatable or not transaction.is_open:
+        if transaction.is_open:
+            yield from _begin_again(executor)
+        if executor.defers_keys:  # SQLite forgets that at the end of any transaction, even a read's
+            yield from executor.session.call(executor.defer_request)
     return RowBuffer(chunk.names, rows, more=False)
 
 

@@ -96,7 +96,8 @@ def _refusal(error: Error) -> Error:
         return DataError(
             error.message,
             code=error.code,
-            hint="nothing was changed. If only an index is wrong, recompute=True lets the members"
-            " build it again; else restore another copy, or load what sqlite3's .recover can read",
+            hint="nothing was changed. If only an index or a value's type is wrong, recompute=True"
+            " lets the members build the tables again; else restore another copy, or load what"
+            " sqlite3's .recover can read",
         )
     return error

@@ -57,6 +57,8 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     Schema stubs need a writable file, so they get a temporary copy. `is_own`: no
     program uses the connection, so that it may skip views, indexes and triggers.
     """
+    from sqlite3 import dbapi2  # `sqlite3` itself may be our replacement
+
     if schema_stubs.understands(database):
         yield database
         return
@@ -71,8 +73,8 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     with ExitStack() as stack:
         folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
         path = Path(stack.enter_context(folder)) / "copy.db"
-        with ExitStack() as copying:
-            database.backup(_connect(file_uri(path), copying))
+        with closing(dbapi2.connect(path)) as target:
+            database.backup(target)
         copy = _connect(file_uri(path), stack)
         schema_stubs.make_readable(copy)
         yield copy

@@ -179,9 +179,23 @@ _DATETIME = let(
 )
 DATETIME = let(_WITHOUT_OFFSET, v=_DATETIME)
 #: The fraction stays out of `datetime()`, which would round it.
-DATETIME_IN_UTC = let(
+_IN_UTC = let(
     "CASE WHEN v >= '0001' THEN v END",
     v=let("datetime(substr(v, 1, 19) || substr(v, 27)) || substr(v, 20, 7)", v=_DATETIME),
+)
+_IS_WHOLE = (
+    "v >= '0002' AND v < '9999' AND datetime(substr(v, 1, 19), '+0 days') = substr(v, 1, 19)"
+)
+_FRACTION, _ZONE = "." + "[0-9]" * 6, "[+-][0-1][0-3]:[0-5][0-9]"
+#: The spellings of SQLAlchemy, cursors and CURRENT_TIMESTAMP come first, for speed.
+DATETIME_IN_UTC = (
+    f"coalesce(CASE WHEN typeof(v) = 'text' AND {_IS_WHOLE} THEN CASE"
+    f" WHEN substr(v, 20) GLOB '{_FRACTION}' THEN v"
+    " WHEN length(v) = 19 THEN v || '.000000'"
+    f" WHEN substr(v, 20) GLOB '{_ZONE}' THEN datetime(v) || '.000000'"
+    f" WHEN substr(v, 20) GLOB '{_FRACTION}{_ZONE}'"
+    " THEN datetime(substr(v, 1, 19) || substr(v, 27)) || substr(v, 20, 7)"
+    f" END END, {_IN_UTC})"
 )
 DAY = f"substr({_DATETIME}, 1, 10)"
 DATE = let(f"CASE WHEN substr(v, 12) = '{_MIDNIGHT}' THEN substr(v, 1, 10) END", v=DATETIME)

@@ -21,7 +21,6 @@ from ..conversion import sql
 if TYPE_CHECKING:
     from ...common.typing_aliases import DialectArg
 
-_UNIFORM = "????-??-?? ??:??:??.???[0-9]??"
 _FAILURE = (
     " has times of an unknown zone, and this script needs UTC. Run the revision without --sql, or"
     " write the script with timezone=utc in the URL if the times are UTC, else timezone=naive"
@@ -76,7 +75,7 @@ def respelled(old: Definition, new: Definition) -> dict[str, str]:
 
     A script cannot know whether the stored columns are uniform already.
     """
-    rule = f"iif(v GLOB '{_UNIFORM}', v, coalesce({sql.DATETIME_IN_UTC}, v))"
+    rule = f"coalesce({sql.DATETIME_IN_UTC}, v)"
     return {
         column.name: sql.let(rule, v=f"+{quoted(old.name)}.{quoted(source.name)}")
         for column in new.columns

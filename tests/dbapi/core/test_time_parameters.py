@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from dqlite_dbapi import Busy, DataError, OperationalError
+from dqlite_dbapi import Busy, DataError, IntegrityError, OperationalError
 from dqlite_dbapi.core import own_reads
 from tests.support.other_program import run_elsewhere
 
@@ -244,6 +244,17 @@ def test_the_lookup_leaves_keys_deferred(db, connect, begins):
     writer.execute("INSERT INTO a VALUES (1)")
     writer.execute("COMMIT")
     assert stored(db, "b") == {UNIFORM}
+
+
+def test_the_lookup_forgets_no_deferred_violation(db):
+    db.executescript("""
+        CREATE TABLE a (id UNIQUE);
+        CREATE TABLE b (a REFERENCES a (id) DEFERRABLE INITIALLY DEFERRED);
+        BEGIN; PRAGMA defer_foreign_keys = OFF; INSERT INTO b VALUES (1)
+    """)
+    db.execute("INSERT INTO new (at) VALUES (?)", (NOON,))
+    with pytest.raises(IntegrityError):
+        db.execute("COMMIT")
 
 
 @pytest.mark.slow

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import sqlite3 as standard
+import subprocess
+import sys
 from contextlib import closing
 from decimal import Decimal
 from itertools import product
@@ -366,3 +368,26 @@ def test_attributes_behave_as_on_a_file(linked, tmp_path):
     for first, *steps in product(known, repeat=3):
         on_file, ours = (observe(each.connect(at, **dict([first])), steps) for each, at in places)
         assert ours == on_file, (first, steps)
+
+
+BACKS_UP = """
+import sys
+from dqlite_dbapi import sqlite3 as replacement
+
+replacement.install()
+import sqlite3
+
+source, target = sqlite3.connect(":memory:"), sqlite3.connect(sys.argv[1])
+source.executescript("CREATE TABLE copied (n); ATTACH ':memory:' AS other")
+source.backup(target)
+try:
+    source.backup(target, name="other")
+except sqlite3.NotSupportedError:
+    print(target.execute("SELECT count(*) FROM copied").fetchone())
+"""
+
+
+@pytest.mark.slow
+def test_backup_into_a_cluster_works_where_sqlite3_is_replaced(url):
+    done = subprocess.run([sys.executable, "-c", BACKS_UP, url], capture_output=True, check=True)
+    assert done.stdout.strip() == b"(0,)"

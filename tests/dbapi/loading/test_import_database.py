@@ -268,3 +268,21 @@ def test_an_index_that_members_compute_differently_is_refused_until_they_build_i
 
     restore(operator, source, overwrite=True, recompute=True)
     assert service.execute("SELECT a FROM t WHERE magnitude(a) = 2").fetchall() == [(-2,)]
+
+
+@pytest.mark.usefixtures("way")
+def test_a_version_of_zero_replaces_the_old_one(copies, target, source):
+    source.execute("CREATE TABLE t (n)")
+    with closing(dqlite_dbapi.connect(target, autocommit=True)) as db:
+        db.executescript("CREATE TABLE old (n); PRAGMA user_version = 9")
+        copies.restore(target, source, overwrite=True)
+        assert db.execute("PRAGMA user_version").fetchone() == (0,)
+
+
+def test_a_source_in_the_middle_of_a_write_is_refused(copies, target, source):
+    source.autocommit = True
+    source.execute("CREATE TABLE t (n)")
+    cursor = source.execute("INSERT INTO t VALUES (1), (2), (3) RETURNING n")
+    with pytest.raises(dqlite_dbapi.ProgrammingError, match="middle of a write"):
+        copies.restore(target, source)
+    cursor.close()
