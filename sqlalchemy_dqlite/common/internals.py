@@ -91,7 +91,7 @@ NAMES = {
     "sqlalchemy.dialects.sqlite.base": "SQLiteDialect._get_table_sql"
     " SQLiteDialect._get_table_pragma SQLiteDialect._default_multi_reflect"
     " SQLiteDialect._resolve_type_affinity SQLiteCompiler._on_conflict_target"
-    " DATETIME._storage_format (update_values_to_set)",
+    " DATETIME._storage_format (update_values_to_set) (_json_deserializer)",
     "sqlalchemy.engine.base": "Connection._autobegin Connection._trans_context_manager"
     " Connection._commit_impl Engine._connection_cls"
     " Connection._revalidate_connection Connection._run_ddl_visitor (_execution_options)"
