@@ -17,6 +17,7 @@ from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.rounding import without_rounding
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
+from ..common.clock import DEFAULT_NOW
 from ..common.key_names import postgresql_names
 from ..common.meaning import meaning_of
 from .indexes import AS_STORED, IndexReflection
@@ -34,8 +35,14 @@ class DqliteReflection(IndexReflection):
     def get_columns(
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
     ) -> list[ReflectedColumn]:
-        """List columns, each computed one with exactly its expression."""
+        """List columns, each computed one with exactly its expression.
+
+        The default for `now()` is shown as `CURRENT_TIMESTAMP`, which any database knows.
+        """
         columns: list[ReflectedColumn] = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        for column in columns if meaning_of(self).translates_ddl else ():
+            if f"({column['default']})" == DEFAULT_NOW:
+                column["default"] = "CURRENT_TIMESTAMP"
         computed = {each["name"]: each["computed"] for each in columns if "computed" in each}
         if computed:
             sql = self._get_table_sql(connection, table_name, schema=schema, **kw)

@@ -7,6 +7,7 @@ from typing import Any
 from sqlalchemy import BindParameter, type_coerce
 from sqlalchemy.sql.functions import Function
 
+from ...common.clock import NOW, TIME_NOW
 from ..inference.aggregates import EXTREMES, extreme
 from ..inference.elements import Element, alternatives_of, arguments_of, call_of
 from ..inference.kinds import BOOLEAN_AGGREGATES, UNTYPED, are_ordinary
@@ -14,7 +15,6 @@ from ..inference.scope import Scope
 from ..numbers import decimals
 from ..times import formats, time_fields
 from ..times.arithmetic import NUMERIC_FUNCTIONS, computation, keep_numbers, timezone
-from ..times.microseconds import NOW, TIME_NOW
 from . import encodings, enums, letters, unsupported
 
 #: The functions that SQLite lacks, and this module supplies.

@@ -12,9 +12,9 @@ from sqlalchemy.engine import Dialect
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.identifiers import closing, normalized
 
+from ...common.clock import DEFAULT_NOW, TIME_NOW, WAS_NOW
 from ...common.meaning import meaning_of
 from ...types.colspecs import stored_type
-from ..times.microseconds import NOW, TIME_NOW
 from .default_constants import stored_constant
 
 _SPELLINGS = ({("0",), ("'0'",), ("false",)}, {("1",), ("'1'",), ("true",)})
@@ -54,9 +54,8 @@ _NOW = re.compile(
 _RANDOM_UUID = re.compile(
     r"(?:public\.)?(?:gen_random_uuid|uuid_generate_v4|uuidv4)\(\)(?:::text)?"
 )
-#: Comments that tell a later change of type what the model has. They must be inside parentheses.
-_WAS_NOW, _WAS_WHOLE = "/* now() */", "/* whole time */"
-DEFAULT_NOW = f"({_WAS_NOW} {NOW})"
+#: Tells a later change of type what the model has. It must be inside parentheses.
+_WAS_WHOLE = "/* whole time */"
 _CUT = re.compile(rf"substr\({re.escape(_WAS_WHOLE)} (.*), (?:1, 10|instr\(\1, ' '\) \+ 1)\)", re.S)
 #: In SQL that computes or states a time as SQLAlchemy spells it.
 _WHOLE_TIME = re.compile(r"'\.%06d'| [%\w:]{8}\.\d{6}'")
@@ -90,10 +89,10 @@ def translate_default(
         if (is_clock or is_sqlites_clock(value)) and isinstance(stored, types.DateTime):
             return DEFAULT_NOW
         if (is_clock or compact == "current_time") and isinstance(stored, types.Time):
-            return f"({_WAS_NOW} {TIME_NOW})" if is_clock else f"({TIME_NOW})"
+            return f"({WAS_NOW} {TIME_NOW})" if is_clock else f"({TIME_NOW})"
     if is_clock:
         if isinstance(stored, types.Date | types.Time):
-            return f"({_WAS_NOW} CURRENT_{'DATE' if isinstance(stored, types.Date) else 'TIME'})"
+            return f"({WAS_NOW} CURRENT_{'DATE' if isinstance(stored, types.Date) else 'TIME'})"
         is_time = isinstance(stored, types.DateTime) or not compact.startswith("'")
         if compact != "current_timestamp" and is_time:
             return "CURRENT_TIMESTAMP"
@@ -137,7 +136,7 @@ def problem_of_constant(sql: str, type_: types.TypeEngine[Any], dialect: Dialect
 def untranslated(sql: str) -> str:
     """Return the default from which `translate_default` has made an expression for some type."""
     value = _without_parentheses(sql)
-    if value.startswith(_WAS_NOW):
+    if value.startswith(WAS_NOW):
         return "CURRENT_TIMESTAMP"
     if cut := _CUT.fullmatch(value):
         return f"({cut[1]})"

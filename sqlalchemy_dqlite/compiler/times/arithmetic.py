@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from sqlalchemy import ScalarSelect, types
 from sqlalchemy.exc import CompileError
 
+from ...common.clock import NOW
 from ...types.colspecs import stored_type
 from ..inference.aggregates import EXTREMES, aggregate, extreme
 from ..inference.elements import (
@@ -29,7 +30,6 @@ from .microseconds import (
     HOUR,
     MINUTE,
     MONTHS_WITHOUT_TIME,
-    NOW,
     SECOND,
     TIME_OUT_OF_RANGE,
     checked,

@@ -12,9 +12,6 @@ MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 MIDNIGHT = " 00:00:00.000000"
-#: The present, in SQLAlchemy's spelling. SQLite's clock has milliseconds.
-NOW = "strftime('%Y-%m-%d %H:%M:%f000', 'now')"
-TIME_NOW = "strftime('%H:%M:%f000', 'now')"
 #: The problems that `checked` reports.
 UNREADABLE_TIME = "unreadable time"
 TIME_OUT_OF_RANGE = "time out of range"

@@ -23,8 +23,9 @@ from dqlite_dbapi.sql.internal_tables import OWN_TABLES
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 from dqlite_dbapi.util.escaping import get_logger
 
+from ...common.clock import DEFAULT_NOW
 from ...common.internals import reverse_of
-from ...compiler.schema.defaults import is_same_default
+from ...compiler.schema.defaults import is_same_default, is_sqlites_clock
 from ...reflection.tables import table_kinds
 from ...types.colspecs import stored_type
 from ..common.catalog import Catalog
@@ -291,7 +292,8 @@ class AutogenerateImpl(IndexImpl):
         if stored is not None and rendered_metadata_default is not None:
             compiler = self.dialect.ddl_compiler(self.dialect, None)  # type: ignore[arg-type]
             expected = compiler.get_column_default_string(metadata_column) or ""
-            if is_same_default(expected, stored):
+            is_clock = expected == DEFAULT_NOW and is_sqlites_clock(stored)
+            if is_clock or is_same_default(expected, stored):
                 return False
             if isinstance(stored_type(metadata_column.type, self.dialect), Boolean):
                 return True  # Alembic would take the text 'false', which is read as True, for false

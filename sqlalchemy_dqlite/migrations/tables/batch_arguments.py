@@ -22,6 +22,7 @@ from ..common.log import log
 from .apply_operations import Change
 from .column_resolution import Operation
 from .replaced_constraints import is_same_key, remove_checks, remove_keys, used_by
+from .utc_marks import copy_mark
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -41,7 +42,7 @@ def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Defin
         for column in table.columns:
             old = stored.column(column.name)
             if old is not None:
-                column.gap = old.gap
+                copy_mark(old, column)
                 column.put("COLLATE", column.find("COLLATE") or old.find("COLLATE"))
         if stored.rowid_column and _option(batch.copy_from.kwargs, "autoincrement") is None:
             _set_autoincrement(table, stored.is_autoincrement)

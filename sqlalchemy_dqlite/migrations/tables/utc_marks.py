@@ -13,8 +13,9 @@ from dqlite_dbapi.sql.ddl import UNIFORM_MARK, UTC_MARK, Clause, Column, Definit
 from dqlite_dbapi.sql.identifiers import literal
 from dqlite_dbapi.sql.names import scan
 
+from ...common.clock import DEFAULT_NOW
 from ...common.meaning import meaning_of
-from ...compiler.schema.defaults import DEFAULT_NOW, is_sqlites_clock
+from ...compiler.schema.defaults import is_sqlites_clock
 from ...types.times import has_other_zone
 from ..conversion import sql
 
@@ -60,6 +61,14 @@ def _mark(column: Column, *, is_uniform: bool) -> None:
     defaults = (each.text_from(1) for each in column.find("DEFAULT"))
     if is_uniform and any(map(is_sqlites_clock, defaults)):
         column.put("DEFAULT", [Clause(f"DEFAULT {DEFAULT_NOW}")])
+
+
+def copy_mark(old: Column, new: Column) -> None:
+    """Give a column of `copy_from` the mark of the stored one, and the clock that goes with it."""
+    new.gap = old.gap
+    was_short = any(is_sqlites_clock(each.text_from(1)) for each in old.find("DEFAULT"))
+    if was_short and any(each.text_from(1) == DEFAULT_NOW for each in new.find("DEFAULT")):
+        new.put("DEFAULT", old.find("DEFAULT"))
 
 
 def settle_new_columns(dialect: DialectArg, table: Definition) -> None:

@@ -66,7 +66,7 @@ def test_column_types_nullability_and_defaults_are_reflected(inspector, metadata
         assert isinstance(found["type"], made.type.as_generic().__class__)
         assert found["nullable"] == made.nullable
     assert columns["active"]["default"] == "1"
-    assert columns["stamp"]["default"] == "/* now() */ strftime('%Y-%m-%d %H:%M:%f000', 'now')"
+    assert columns["stamp"]["default"] == "CURRENT_TIMESTAMP"
     assert columns["double"]["computed"]["sqltext"] == "number * 2"
     assert isinstance(columns["stamp"]["type"], sa.TIMESTAMP)
 

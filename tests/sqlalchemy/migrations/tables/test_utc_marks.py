@@ -8,9 +8,12 @@ from datetime import datetime
 import pytest
 import sqlalchemy as sa
 from alembic import command
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
 
 import dqlite_dbapi
 from dqlite_dbapi.sql.ddl import Definition
+from sqlalchemy_dqlite.common.clock import DEFAULT_NOW
 from tests.support.migrations import Migrations
 
 OLD = "CREATE TABLE t (id INTEGER PRIMARY KEY, at DATETIME, s TEXT)"
@@ -94,6 +97,18 @@ def test_a_column_becomes_uniform_only_with_its_times(site):
         assert site.rows("SELECT at || '' FROM t") == [("2027-03-01 03:00:00.000000",), (None,)]
     site.batch(lambda b: b.alter_column("at", type_=sa.TIMESTAMP))
     assert is_uniform(site)
+
+
+@pytest.mark.parametrize("clock", ["CURRENT_TIMESTAMP", DEFAULT_NOW])
+def test_a_default_of_now_keeps_its_clock_and_equals_the_model(site, clock):
+    site.script(f"CREATE TABLE t (at /* UTC */ DATETIME DEFAULT {clock})")
+    site.batch(recreate="always", copy_from=sa.Table("t", sa.MetaData(), autoload_with=site.engine))
+    assert clock in site.sql()
+
+    at = sa.Column("at", sa.DateTime, server_default=sa.text("now()"))
+    with site.engine.connect() as connection:
+        context = MigrationContext.configure(connection, opts={"compare_server_default": True})
+        assert compare_metadata(context, sa.Table("t", sa.MetaData(), at).metadata) == []
 
 
 def test_a_conversion_marks_its_column_also_while_the_url_keeps_local_times(site, make_engine):
