@@ -57,7 +57,7 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     Schema stubs need a writable file, so they get a temporary copy. `is_own`: no
     program uses the connection, so that it may skip views, indexes and triggers.
     """
-    from sqlite3 import dbapi2  # `sqlite3` itself may be our replacement
+    import _sqlite3  # `sqlite3` may be our replacement, whose connections SQLite refuses
 
     if schema_stubs.understands(database):
         yield database
@@ -73,7 +73,7 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     with ExitStack() as stack:
         folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
         path = Path(stack.enter_context(folder)) / "copy.db"
-        with closing(dbapi2.connect(path)) as target:
+        with closing(_sqlite3.connect(path)) as target:
             database.backup(target)
         copy = _connect(file_uri(path), stack)
         schema_stubs.make_readable(copy)

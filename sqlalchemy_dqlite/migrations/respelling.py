@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from alembic.util import CommandError
 from sqlalchemy import DateTime, util
 from sqlalchemy.exc import IntegrityError
 
@@ -17,7 +16,6 @@ from ..common.meaning import POSTGRESQL
 from ..types.colspecs import REFLECTED_TYPES, stored_type
 from ..types.times import has_iso_format
 from .common.log import log
-from .common.strict_mode import OPT_OUT
 from .conversion.sql import let
 
 _MARKED = "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND instr(sql, ?) ORDER BY name"
@@ -41,6 +39,8 @@ def respell_times(op: Any) -> list[str]:
     Raises:
         CommandError: Alembic is writing a script, with `--sql`.
     """
+    from alembic.util import CommandError  # only now: the package exports this without Alembic
+
     context = op.get_context()
     if getattr(context.dialect, "meaning", None) is not POSTGRESQL:
         return []
@@ -59,6 +59,10 @@ def respell_times(op: Any) -> list[str]:
 
 def _respell(op: Any, name: str, sql: str) -> bool:
     """Rebuild one table, if it needs that. Return False if it is left."""
+    from alembic.util import CommandError
+
+    from .common.strict_mode import OPT_OUT
+
     own = _with_own_format(op.get_context(), name)
     columns = [
         column

@@ -259,7 +259,7 @@ def schema_of(connection: dqlite_dbapi.Connection) -> dict[str, Any]:
         for column, declared, sql in ask(defaults, (name,)).fetchall():
             is_number = re.search("INT|NUM|FLO|BOOL", declared)
             [(value,)] = ask(f"SELECT CAST({sql} AS {'REAL' if is_number else 'TEXT'})").fetchall()
-            is_constant = not re.search("CURRENT|random", sql)
+            is_constant = not re.search("CURRENT|'now'|random", sql)
             found[f"{name}.{column}"] = value if is_constant else form_of(value)
     return found
 
